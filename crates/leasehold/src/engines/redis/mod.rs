@@ -20,8 +20,8 @@ use crate::url::{Scheme, Url, clean_url};
 use crate::world::Unpoisoned;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use lock::NAME;
+use lock::events::NodeEventInbox;
 use lock::locks::Locks;
-use lock::news::NewsInbox;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,18 +35,18 @@ use transport::servers::Servers;
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let options = RedisOptions::new();
     let targets = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
-        Cluster::read(url, &options)?
+        Cluster::parse_url(url, &options)?
     } else {
-        vec![Target::read(url, &options)?]
+        vec![Target::parse(url, &options)?]
     };
-    let place = |target: &Target| format!("{:?}/{}", target.address, target.db);
-    Ok(targets.iter().map(place).collect::<Vec<_>>().join(", "))
+    let describe = |target: &Target| format!("{:?}/{}", target.address, target.db);
+    Ok(targets.iter().map(describe).collect::<Vec<_>>().join(", "))
 }
 
 /// Parses a reply to `CLUSTER SLOTS`, or a redirect, for fuzzing.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
-    match ::redis::parse_redis_value(bytes).map(transport::errors::reply) {
+    match ::redis::parse_redis_value(bytes).map(transport::errors::to_reply) {
         Ok(leasehold_wire::Reply::List(entries)) => {
             entries.iter().for_each(|entry| drop(leasehold_wire::SlotRange::read(entry)));
         }
@@ -82,28 +82,28 @@ impl RedisEngine {
         options: RedisOptions,
         context: Context,
     ) -> Result<Arc<RedisEngine>, Error> {
-        let named = |error: Error| error.on(NAME);
-        let url = &clean_url(url).map_err(named)?;
-        let (inbox, for_permits) = (NewsInbox::default(), context.clone());
+        let with_name = |error: Error| error.on(NAME);
+        let url = &clean_url(url).map_err(with_name)?;
+        let (inbox, permits_context) = (NodeEventInbox::default(), context.clone());
         let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
-            let seeds = Cluster::read(url, &options).map_err(named)?;
+            let seeds = Cluster::parse_url(url, &options).map_err(with_name)?;
             let space = seeds[0].space.clone();
-            let client = inbox.client_end(&space, &context, |_| false);
+            let client = inbox.client_context(&space, &context, |_| false);
             (space, Servers::Cluster(Cluster::new(seeds, client)))
         } else {
-            let target = Target::read(url, &options).map_err(named)?;
+            let target = Target::parse(url, &options).map_err(with_name)?;
             let (read_only, shown_url) =
                 (context.events.is_read_only(), Url::parse(url).redacted());
-            let target = Target { read_only, shown_url: Some(shown_url), ..target };
-            let client = inbox.client_end(&target.space, &context, |_| false);
+            let target = Target { read_only, redacted_url: Some(shown_url), ..target };
+            let client = inbox.client_context(&target.space, &context, |_| false);
             (target.space.clone(), Servers::One(Node::new(target, client)))
         };
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedisEngine { locks: Locks::new(space, servers, context, &inbox) });
-        lock::permits::start(&engine.locks, &for_permits);
+        lock::permits::start(&engine.locks, &permits_context);
         engine.locks.events.monitoring().usage.enable();
-        engine.locks.servers.connect().await.map_err(named)?;
-        engine.locks.world.spawn(lock::registry::keep(Arc::clone(&engine.locks)));
+        engine.locks.servers.connect().await.map_err(with_name)?;
+        engine.locks.runtime.spawn(lock::registry::run_writer(Arc::clone(&engine.locks)));
         Ok(engine)
     }
 
@@ -131,9 +131,9 @@ impl Drop for RedisEngine {
 
 impl Engine for RedisEngine {
     fn capabilities(&self) -> Capabilities {
-        let push = self.locks.notifications.arrive();
+        let push = self.locks.notifications.are_delivered();
         // On a Cluster, each slot has its own counter.
-        let one_token_order = self.locks.floors.len() == 1;
+        let one_token_order = self.locks.token_floors.len() == 1;
         let with_queue = Capabilities::with_queue(NAME, Reach::Network);
         Capabilities { permits: true, push, durability: true, one_token_order, ..with_queue }
     }
@@ -144,24 +144,24 @@ impl Engine for RedisEngine {
 
     fn forget(&self, claim: ClaimId) {
         self.permits().forget(claim);
-        if self.locks.claims().ended(claim) {
-            self.locks.registry.notify_one();
+        if self.locks.claims().remove(claim) {
+            self.locks.registry_wake.notify_one();
         }
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
-        let (locks, about) = (Arc::clone(&self.locks), resource.clone());
+        let (locks, name) = (Arc::clone(&self.locks), resource.clone());
         Box::pin(async move {
-            lock::inspect::one(&locks, resource, deadline)
+            lock::inspect::inspect_lock(&locks, resource, deadline)
                 .await
-                .map_err(|error| error.on(NAME).about(&about))
+                .map_err(|error| error.on(NAME).about(&name))
         })
     }
 
-    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
-            let changed = lock::tracking::watch(&locks, &resource, &seen).await;
+            let changed = lock::tracking::watch(&locks, &resource, &previous).await;
             changed.map_err(|error| error.on(NAME).about(&resource))
         })
     }
@@ -174,8 +174,8 @@ impl Engine for RedisEngine {
     fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
-            let all = lock::inspect::all(&locks, deadline).await;
-            all.map(|(locks, usage)| (locks, Some(usage))).map_err(|error| error.on(NAME))
+            let result = lock::inspect::list_locks(&locks, deadline).await;
+            result.map(|(locks, usage)| (locks, Some(usage))).map_err(|error| error.on(NAME))
         })
     }
 
@@ -205,9 +205,9 @@ impl Engine for RedisEngine {
         let permits = self.permits().close();
         Box::pin(async move {
             permits.await?;
-            let left = lock::registry::say_goodbye(&locks).await;
+            let result = lock::registry::deregister(&locks).await;
             locks.close();
-            left.map_err(|error| error.on(NAME))
+            result.map_err(|error| error.on(NAME))
         })
     }
 }

@@ -47,7 +47,7 @@ async fn check_standalone(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     check_server(
-        Target { read_only, ..Target::read(url, &RedisOptions::new())? },
+        Target { read_only, ..Target::parse(url, &RedisOptions::new())? },
         unique_name(),
         url,
         world,

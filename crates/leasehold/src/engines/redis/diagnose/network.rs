@@ -1,7 +1,7 @@
 //! Checks latency, connection limits, pushed messages, and slow commands.
 
 use super::server::{Denial, KEY_TTL_MS, Server, as_list, as_number, as_text, cmd};
-use crate::engines::redis::transport::script::eval;
+use crate::engines::redis::transport::script::eval_cmd;
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
 use crate::world::World;
@@ -113,9 +113,9 @@ async fn claim_and_release(server: &Server) -> Result<bool, Error> {
     if server.request(claim).await? != Reply::Ok {
         return Ok(false);
     }
-    let mut reply = server.request(eval(&release, false)).await?;
+    let mut reply = server.request(eval_cmd(&release, false)).await?;
     if matches!(&reply, Reply::Error(code, _) if code == "NOSCRIPT") {
-        reply = server.request(eval(&release, true)).await?;
+        reply = server.request(eval_cmd(&release, true)).await?;
     }
     Ok(as_number(&reply) == Some(1))
 }
@@ -240,7 +240,7 @@ pub(super) const POLLING_IMPACT: &str =
 
 /// Returns the server's error for a `PUBLISH` from a script, if there is one.
 async fn script_publish_error(server: &Server) -> Result<Option<String>, Error> {
-    let reply = server.request(eval(&probe::publish(server.keys()), true)).await?;
+    let reply = server.request(eval_cmd(&probe::publish(server.keys()), true)).await?;
     Ok(as_text(&reply).filter(|_| matches!(reply, Reply::Bytes(_))))
 }
 

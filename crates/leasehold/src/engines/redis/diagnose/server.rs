@@ -2,9 +2,9 @@
 
 use crate::engines::redis::transport::config::{Address, Target};
 use crate::engines::redis::transport::connection::{Connection, DeadlineWatch, OnPush};
-use crate::engines::redis::transport::errors::{CommandError, reply};
+use crate::engines::redis::transport::errors::{CommandError, to_reply};
 use crate::engines::redis::transport::handshake;
-use crate::engines::redis::transport::node::late_error;
+use crate::engines::redis::transport::node::timeout_error;
 use crate::error::Error;
 use crate::finding::text;
 use crate::net::dial;
@@ -169,7 +169,7 @@ impl Server {
         host: &str,
         port: u16,
     ) -> Result<Arc<Connection>, Error> {
-        let address = self.target.address.beside(host.to_owned(), port);
+        let address = self.target.address.with_host(host.to_owned(), port);
         let target = Target { address, ..self.target.clone() };
         Ok(open(&target, &self.world, Arc::new(|_| {})).await?.0)
     }
@@ -202,11 +202,11 @@ impl Server {
         let deadline = self.world.now() + REPLY_TIMEOUT;
         let values = with_timeout(&self.target, connection.request(&commands, deadline)).await?;
         let replies: Vec<Reply> =
-            values.map_err(|error| to_error(error.into()))?.into_iter().map(reply).collect();
+            values.map_err(|error| to_error(error.into()))?.into_iter().map(to_reply).collect();
         // A server in this state rejects every command.
         let is_unavailable = |reply: &&Reply| matches!(reply, Reply::Error(code, _) if code == "LOADING" || code == "BUSY");
         match replies.iter().find(is_unavailable) {
-            Some(rejection) => Err(to_error(CommandError::refused(rejection.clone(), "INFO"))),
+            Some(rejection) => Err(to_error(CommandError::rejected(rejection.clone(), "INFO"))),
             None => Ok(replies),
         }
     }
@@ -260,7 +260,7 @@ impl Server {
             Address::Tcp(host, port) => {
                 vec!["-h".into(), host.clone(), "-p".into(), port.to_string()]
             }
-            Address::Given(_) | Address::Primary(_) => Vec::new(),
+            Address::Custom(_) | Address::Sentinel(_) => Vec::new(),
         };
         let mut line = vec!["redis-cli".to_owned()];
         line.extend(endpoint);
@@ -299,14 +299,14 @@ async fn open(
 ) -> Result<(Arc<Connection>, Option<Reply>), Error> {
     let watch = DeadlineWatch::new(world.clone());
     let deadline = world.now() + dial::MAX_CONNECT_DURATION;
-    let opening = handshake::introduce(target, &watch, on_push, deadline);
+    let opening = handshake::open_authenticated(target, &watch, on_push, deadline);
     dial::with_stall_timeout(world, REPLY_TIMEOUT, opening)
         .await
-        .ok_or_else(|| late_error(target))?
+        .ok_or_else(|| timeout_error(target))?
 }
 
 async fn with_timeout<T>(target: &Target, work: impl Future<Output = T>) -> Result<T, Error> {
-    World::within(REPLY_TIMEOUT, work).await.ok_or_else(|| late_error(target))
+    World::within(REPLY_TIMEOUT, work).await.ok_or_else(|| timeout_error(target))
 }
 
 /// Every user may send `HELLO`, even one that may not send `INFO`.

@@ -5,7 +5,7 @@ use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::transport::cluster::Cluster;
 use crate::engines::redis::transport::config::{Address, RedisOptions, Target};
 use crate::engines::redis::transport::connection::DeadlineWatch;
-use crate::engines::redis::{NAME, NewsInbox};
+use crate::engines::redis::{NAME, NodeEventInbox};
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::world::World;
@@ -17,15 +17,15 @@ pub(super) async fn check_sentinel(
     world: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let target = Target::read(url, &RedisOptions::new())?;
-    let Address::Primary(sentinels) = &target.address else { return Ok(Vec::new()) };
+    let target = Target::parse(url, &RedisOptions::new())?;
+    let Address::Sentinel(sentinels) = &target.address else { return Ok(Vec::new()) };
     let watch = DeadlineWatch::new(world.clone());
-    let primary = sentinels.locate(&watch).await?;
+    let primary = sentinels.find_primary(&watch).await?;
     let (id, majority) = ("sentinel.answer", format!("{primary:?}"));
     let mut findings = Vec::new();
-    for (address, reply) in sentinels.ask_each(&watch).await {
+    for (address, reply) in sentinels.query_all(&watch).await {
         let reply = reply.map(|reported| {
-            reported.map(|(host, port)| format!("{:?}", primary.beside(host, port)))
+            reported.map(|(host, port)| format!("{:?}", primary.with_host(host, port)))
         });
         findings.push(match reply {
             Ok(Some(reported)) if reported == majority => {
@@ -56,11 +56,12 @@ pub(super) async fn check_cluster(
     world: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let seeds = Cluster::read(url, &RedisOptions::new())?;
+    let seeds = Cluster::parse_url(url, &RedisOptions::new())?;
     let space = seeds[0].space.clone();
     let (client, about) = (World::unique(), ClientInfo::this_process(None));
     let context = Context { world: world.clone(), client, about, events: EventSender::new(|_| {}) };
-    let cluster = Cluster::new(seeds, NewsInbox::default().client_end(&space, &context, |_| false));
+    let cluster =
+        Cluster::new(seeds, NodeEventInbox::default().client_context(&space, &context, |_| false));
     cluster.connect().await?;
     let (nodes, missing) = (cluster.primaries(), cluster.missing_slots());
     let id = "cluster.slots";

@@ -11,55 +11,55 @@ use std::sync::atomic::Ordering;
 
 impl Locks {
     /// Calls `on_done` once the claim's hold is as durable as its request requires.
-    pub(crate) fn once_durable(
+    pub(crate) fn when_durable(
         &self,
         request: Request,
-        then: impl FnOnce(Result<(), Error>) + Send + 'static,
+        on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         if request.durability == Durability::Server {
-            return then(Ok(()));
+            return on_done(Ok(()));
         }
         let renewal = renew(self.keys(&request), request.claim, request.terms, 0);
-        let still_holds = |reply: Reply| match RenewOutcome::read(&reply) {
+        let check_held = |reply: Reply| match RenewOutcome::read(&reply) {
             Ok(RenewOutcome::Renewed { .. }) => Ok(()),
             _ => Err(lost_before_durable()),
         };
         self.confirm(
             request,
             vec![renewal],
-            Box::new(move |reply| then(reply.and_then(still_holds))),
+            Box::new(move |reply| on_done(reply.and_then(check_held))),
         );
     }
 
     /// Calls `on_done` once the replicas or the disk catch up. This proves nothing about a claim.
-    pub(crate) fn once_following(
+    pub(crate) fn when_caught_up(
         &self,
         request: Request,
-        then: impl FnOnce(Result<(), Error>) + Send + 'static,
+        on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         let raise = raise(&self.keys(&request).counter);
-        self.confirm(request, vec![raise], Box::new(move |reply| then(reply.map(drop))));
+        self.confirm(request, vec![raise], Box::new(move |reply| on_done(reply.map(drop))));
     }
 
     /// Runs the script `read`, and passes its reply to `on_done` once what it read is durable.
-    pub(crate) fn read_durably(&self, request: Request, read: Call, then: OnConfirmed) {
+    pub(crate) fn read_durably(&self, request: Request, read: Call, on_done: OnConfirmed) {
         let raise = raise(&self.keys(&request).counter);
-        self.confirm(request, vec![read, raise], then);
+        self.confirm(request, vec![read, raise], on_done);
     }
 
-    fn confirm(&self, request: Request, calls: Vec<Call>, then: OnConfirmed) {
-        match self.servers.of(self.slot(&request.resource)) {
+    fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
+        match self.servers.node_for(self.slot(&request.resource)) {
             Ok(node) => {
-                let calls = calls.into_iter().map(|call| self.declared(call)).collect();
-                node.confirm(request, calls, then)
+                let calls = calls.into_iter().map(|call| self.declare_keys(call)).collect();
+                node.confirm(request, calls, on_done)
             }
-            Err(error) => then(Err(error.maybe_done())),
+            Err(error) => on_done(Err(error.maybe_done())),
         }
     }
 
     /// True if the replicas or the disk did not confirm the last write in time.
-    pub(crate) fn lags(&self, resource: &ResourceName) -> bool {
-        let node = self.servers.of(self.slot(resource));
-        node.is_ok_and(|node| node.confirmations.lags.load(Ordering::Relaxed))
+    pub(crate) fn is_lagging(&self, resource: &ResourceName) -> bool {
+        let node = self.servers.node_for(self.slot(resource));
+        node.is_ok_and(|node| node.confirmations.is_lagging.load(Ordering::Relaxed))
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! Their entries have no expiry of their own, and a busy client keeps its registry alive forever.
 
-use super::inspect::{AT_ONCE, read_lock};
+use super::inspect::{MAX_CONCURRENCY, read_lock};
 use super::locks::Locks;
 use super::{permits, registry};
 use crate::engine::{Operation, Request};
-use crate::engines::redis::transport::node::CONNECT;
+use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::world::Unpoisoned;
 use futures_util::future::join_all;
 use leasehold_core::{ClaimId, Instant, ResourceName};
@@ -37,26 +37,26 @@ struct Expiry {
 
 impl Locks {
     /// Schedules the removal of the registry entry that `request` creates for `lifetime`.
-    pub(crate) fn unlist_after(self: &Arc<Locks>, request: &Request, life: Duration) {
+    pub(crate) fn unregister_after(self: &Arc<Locks>, request: &Request, lifetime: Duration) {
         if request.claim.client() != self.client {
             return;
         }
         let is_detached = matches!(request.operation, Operation::Renew { .. });
-        let life = if is_detached { life.min(MAX_RECHECK_INTERVAL) } else { life };
-        let detached = is_detached.then(|| (request.resource.clone(), life));
-        let due = self.world.now() + life + SWEEP_INTERVAL;
+        let lifetime = if is_detached { lifetime.min(MAX_RECHECK_INTERVAL) } else { lifetime };
+        let detached = is_detached.then(|| (request.resource.clone(), lifetime));
+        let due = self.runtime.now() + lifetime + SWEEP_INTERVAL;
         let mut expiries = self.expiries.locked();
         expiries.entries.insert(request.claim, Expiry { due, detached });
         if !std::mem::replace(&mut expiries.is_sweeping, true) {
-            self.world.spawn(sweep(Arc::clone(self)));
+            self.runtime.spawn(sweep(Arc::clone(self)));
         }
     }
 }
 
 async fn sweep(locks: Arc<Locks>) {
     while !locks.is_closing() {
-        locks.world.sleep(SWEEP_INTERVAL).await;
-        let now = locks.world.now();
+        locks.runtime.sleep(SWEEP_INTERVAL).await;
+        let now = locks.runtime.now();
         let due: Vec<(ClaimId, Expiry)> = {
             let mut expiries = locks.expiries.locked();
             if expiries.entries.is_empty() {
@@ -66,8 +66,8 @@ async fn sweep(locks: Arc<Locks>) {
             let due = expiries.entries.iter().filter(|(_, expiry)| expiry.due <= now);
             due.map(|(claim, expiry)| (*claim, expiry.clone())).collect()
         };
-        for some in due.chunks(AT_ONCE) {
-            remove_ended(&locks, some).await;
+        for batch in due.chunks(MAX_CONCURRENCY) {
+            remove_ended(&locks, batch).await;
         }
     }
 }
@@ -82,7 +82,7 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
             continue;
         };
         match &expiry.detached {
-            Some((_, pause)) if !has_ended => entry.due = locks.world.now() + *pause,
+            Some((_, interval)) if !has_ended => entry.due = locks.runtime.now() + *interval,
             _ => ended.push((*claim, expiry)),
         }
     }
@@ -101,15 +101,16 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
 /// Returns false if the lock's key still names a detached claim, or cannot be read.
 async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
     let Some((resource, _)) = &expiry.detached else { return true };
-    let Ok(node) = locks.servers.of(locks.slot(resource)) else { return false };
+    let Ok(node) = locks.servers.node_for(locks.slot(resource)) else { return false };
     // Avoid the connection for renewals, which hundreds of reads would delay.
-    let Ok(by) = node.for_looks().await else { return false };
-    let read = read_lock(locks, &by, locks.space.keys(resource), locks.world.now() + CONNECT);
-    let Ok(seen) = read.await else { return false };
-    let Record::Foreign(value) = &seen.holder.record else {
-        return seen.holder.record.claim() != Some(claim);
+    let Ok(conn) = node.read_connection().await else { return false };
+    let read =
+        read_lock(locks, &conn, locks.space.keys(resource), locks.runtime.now() + IO_TIMEOUT);
+    let Ok(view) = read.await else { return false };
+    let Record::Foreign(value) = &view.holder.record else {
+        return view.holder.record.claim() != Some(claim);
     };
-    let shares = permits::inspection(resource, value, seen.now_us)
+    let has_permits = permits::inspect(resource, value, view.now_us)
         .is_some_and(|lock| lock.holders.iter().any(|holder| holder.claim == Some(claim)));
-    !shares && VotedFor::read(value).is_none_or(|vote| vote.claim != claim)
+    !has_permits && VotedFor::read(value).is_none_or(|vote| vote.claim != claim)
 }

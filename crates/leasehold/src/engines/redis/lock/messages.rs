@@ -2,50 +2,50 @@
 
 use super::locks::Locks;
 use crate::engine::Event;
-use crate::engines::redis::transport::node::CONNECT;
+use crate::engines::redis::transport::node::IO_TIMEOUT;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ResourceName};
 use leasehold_wire::{HoldState, Push};
 use std::sync::Arc;
 
 impl Locks {
-    pub(crate) fn message(self: &Arc<Locks>, payload: &[u8]) {
+    pub(crate) fn handle_message(self: &Arc<Locks>, payload: &[u8]) {
         match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
             // A claim for permits waited in the mutex queue. Its next request writes the record.
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {
                 self.events.send(Event::AskAgain(claim))
             }
-            Some(Push::Granted { claim, ask, counter, spare }) => {
+            Some(Push::Granted { claim, ask: request_no, counter, spare }) => {
                 // A finished claim needs no grant.
                 let Some(resource) = self.claims().resource(claim) else { return };
-                match self.token(&resource, counter) {
+                match self.valid_token(&resource, counter) {
                     Some(token) => {
-                        let bound = LeaseSpan::FromClaim(ask);
-                        self.granted_by_message(Grant { claim, token, spare, bound });
+                        let bound = LeaseSpan::FromClaim(request_no);
+                        self.on_pushed_grant(Grant { claim, token, spare, bound });
                     }
                     // The store has lost its counter, so this grant is invalid. The waiter claims
                     // again once the counter has been raised.
-                    None => self.raise_and_ask_again(claim, resource),
+                    None => self.raise_and_retry(claim, resource),
                 }
             }
             Some(Push::AskAgain(claim)) => self.events.send(Event::AskAgain(claim)),
-            None => self.message_for_permits(payload),
+            None => self.handle_record_message(payload),
         }
     }
 
-    fn granted_by_message(self: &Arc<Locks>, grant: Grant) {
-        let (claim, now) = (grant.claim, self.world.now());
+    fn on_pushed_grant(self: &Arc<Locks>, grant: Grant) {
+        let (claim, now) = (grant.claim, self.runtime.now());
         let mut claims = self.claims();
-        let wake = claims.stands(claim, HoldState::Held, Some(grant.token), now);
-        let durable = claims.durable(claim);
+        let wake = claims.set_state(claim, HoldState::Held, Some(grant.token), now);
+        let durable = claims.durable_request(claim);
         drop(claims);
         if wake {
-            self.registry.notify_one();
+            self.registry_wake.notify_one();
         }
         let Some(mut request) = durable else { return self.events.send(Event::Granted(grant)) };
         request.deadline = now + request.terms.place_margin;
         let events = self.events.clone();
-        self.once_durable(request, move |confirmed| {
+        self.when_durable(request, move |confirmed| {
             // On failure, the reply to the next request reports the cause.
             events.send(match confirmed {
                 Ok(()) => Event::Granted(grant),
@@ -54,13 +54,14 @@ impl Locks {
         });
     }
 
-    fn raise_and_ask_again(self: &Arc<Locks>, claim: ClaimId, resource: ResourceName) {
+    fn raise_and_retry(self: &Arc<Locks>, claim: ClaimId, resource: ResourceName) {
         let locks = Arc::clone(self);
-        self.world.spawn(async move {
-            let server = locks.servers.of(locks.slot(&resource));
-            if let Ok(by) = server.and_then(|server| server.driver()) {
+        self.runtime.spawn(async move {
+            let server = locks.servers.node_for(locks.slot(&resource));
+            if let Ok(conn) = server.and_then(|server| server.driver_conn()) {
                 // If this fails, the reply to the next request reports it.
-                let _ = locks.raise(&by, &resource, locks.world.now() + CONNECT).await;
+                let _ =
+                    locks.raise_counter(&conn, &resource, locks.runtime.now() + IO_TIMEOUT).await;
             }
             locks.events.send(Event::AskAgain(claim));
         });

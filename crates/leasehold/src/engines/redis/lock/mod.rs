@@ -1,14 +1,14 @@
 //! Locks on Redis: claims, renewals, releases and inspection.
 
 pub(super) mod claim;
-pub(super) mod claims;
+pub(super) mod claim_table;
 pub(super) mod durable;
+pub(super) mod events;
 pub(super) mod expiries;
 pub(super) mod generation;
 pub(super) mod inspect;
 pub(super) mod locks;
 pub(super) mod messages;
-pub(super) mod news;
 pub(super) mod notifications;
 pub(super) mod permits;
 pub(super) mod redirects;

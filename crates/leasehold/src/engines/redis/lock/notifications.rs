@@ -4,8 +4,8 @@ use super::locks::Locks;
 use crate::engine::{Event, Request};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
-use crate::engines::redis::transport::node::CONNECT;
-use crate::engines::redis::transport::script::{eval, only_reply};
+use crate::engines::redis::transport::node::IO_TIMEOUT;
+use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use leasehold_core::ResourceName;
 use leasehold_wire::{LockState, Record, Reply, probe};
 use std::sync::Arc;
@@ -26,12 +26,12 @@ pub(crate) struct Notifications {
 
 impl Notifications {
     /// Resets the probe, since a new connection may lead to another server.
-    pub(crate) fn connected(&self, is_subscribed: bool) {
+    pub(crate) fn on_connect(&self, is_subscribed: bool) {
         self.is_subscribed.store(is_subscribed, Ordering::Release);
         self.is_probed.store(false, Ordering::Release);
     }
 
-    pub(crate) fn arrive(&self) -> bool {
+    pub(crate) fn are_delivered(&self) -> bool {
         self.is_subscribed.load(Ordering::Acquire) && !self.is_rejected.load(Ordering::Acquire)
     }
 }
@@ -39,22 +39,22 @@ impl Notifications {
 impl Locks {
     /// Checks once whether scripts may publish. The probe is sent just before a request that may
     /// queue, so it adds no round trip, and its reply arrives first.
-    pub(crate) fn probe_publish(self: &Arc<Locks>, by: &Connection, resource: &ResourceName) {
+    pub(crate) fn probe_publish(self: &Arc<Locks>, conn: &Connection, resource: &ResourceName) {
         if self.events.is_read_only() || self.notifications.is_probed.swap(true, Ordering::AcqRel) {
             return;
         }
-        let command = eval(&probe::publish(self.space.keys(resource)), true);
+        let command = eval_cmd(&probe::publish(self.space.keys(resource)), true);
         let locks = Arc::clone(self);
         let on_reply = Box::new(move |values| {
             let Notifications { is_probed, is_rejected, .. } = &locks.notifications;
-            match only_reply(values, "EVAL") {
+            match single_reply(values, "EVAL") {
                 Ok(reply) => is_rejected.store(reply != Reply::Int(1), Ordering::Release),
                 // Without `EVAL`, another probe would fail too.
-                Err(CommandError::Refused { code, .. }) if code == "NOPERM" || code == "ERR" => {}
+                Err(CommandError::Rejected { code, .. }) if code == "NOPERM" || code == "ERR" => {}
                 Err(_) => is_probed.store(false, Ordering::Release),
             }
         });
-        if by.send(&[command], self.world.now() + CONNECT, on_reply).is_err() {
+        if conn.send(&[command], self.runtime.now() + IO_TIMEOUT, on_reply).is_err() {
             self.notifications.is_probed.store(false, Ordering::Release);
         }
     }
@@ -64,16 +64,16 @@ impl Locks {
         let is_foreign =
             matches!(holder.record, Record::Foreign(_)) && !self.is_record(&holder.record);
         // The waiter retries anyway when the lease expires.
-        let ends_soon = holder.left.is_some_and(|left| left <= POLL_INTERVAL);
-        if ends_soon || !is_foreign && self.notifications.arrive() {
+        let expires_soon = holder.left.is_some_and(|left| left <= POLL_INTERVAL);
+        if expires_soon || !is_foreign && self.notifications.are_delivered() {
             return;
         }
         let (locks, request) = (Arc::clone(self), request.clone());
-        self.world.spawn(async move {
-            locks.world.sleep(POLL_INTERVAL).await;
+        self.runtime.spawn(async move {
+            locks.runtime.sleep(POLL_INTERVAL).await;
             // A later request has its own timer.
-            let is_last = locks.claims().is_last(&request);
-            if is_last {
+            let is_latest = locks.claims().is_latest(&request);
+            if is_latest {
                 locks.events.send(Event::AskAgain(request.claim));
             }
         });

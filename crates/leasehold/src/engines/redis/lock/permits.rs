@@ -4,13 +4,13 @@
 //! record joins it, as a claim for all permits. Claims for permits that find a mutex wait in the
 //! mutex queue. The first of them to be granted there writes the record, and the others join it.
 
-use super::locks::{Locks, blocker, refuse};
+use super::locks::{Locks, reject, to_blocker};
 use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Request};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use crate::engines::record::text;
 use crate::engines::redis::transport::connection::Connection;
-use crate::engines::redis::transport::node::CONNECT;
+use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;
 use leasehold_core::table::Record;
 use leasehold_core::{
@@ -34,13 +34,13 @@ pub(crate) struct Permits {
 
 pub(crate) fn start(locks: &Arc<Locks>, context: &Context) {
     let claims = Claims::new(context.events.clone());
-    let engine = RecordEngine::start(Records(Arc::downgrade(locks)), context, claims.clone());
+    let engine = RecordEngine::start(RedisRecords(Arc::downgrade(locks)), context, claims.clone());
     locks.permits.get_or_init(|| Permits { engine, claims });
 }
 
 /// Reads the holders and waiters of a record. `None` if `value` is not one, or has a newer format.
-pub(crate) fn inspection(resource: &ResourceName, value: &[u8], now_us: u64) -> Option<Inspection> {
-    let stored = stored(FoundRecord { left: None, value: value.to_vec(), now_us });
+pub(crate) fn inspect(resource: &ResourceName, value: &[u8], now_us: u64) -> Option<Inspection> {
+    let stored = to_stored(FoundRecord { left: None, value: value.to_vec(), now_us });
     text::inspect(resource.clone(), &stored).ok().filter(|_| stored.blocker.is_none())
 }
 
@@ -61,32 +61,35 @@ impl Locks {
         self.permits.get().is_some_and(|permits| permits.claims.has(claim))
     }
 
-    pub(crate) fn message_for_permits(&self, message: &[u8]) {
+    pub(crate) fn handle_record_message(&self, message: &[u8]) {
         let (Some(permits), Ok(text)) = (self.permits.get(), std::str::from_utf8(message)) else {
             return;
         };
         match Notification::read(text) {
             // The claim's next request gets its reply once the grant is durable.
-            Some(Event::Granted(grant)) if self.claims().durable(grant.claim).is_some() => {
+            Some(Event::Granted(grant)) if self.claims().durable_request(grant.claim).is_some() => {
                 self.events.send(Event::AskAgain(grant.claim))
             }
             _ => permits.claims.notified(text),
         }
     }
 
-    pub(crate) fn send_for_permits(self: &Arc<Locks>, request: Request) -> Option<Reply> {
+    pub(crate) fn send_to_permits(self: &Arc<Locks>, request: Request) -> Option<Reply> {
         let Some(engine) = self.permits.get().map(|permits| Arc::clone(&permits.engine)) else {
-            return refuse(&request, Error::unsupported("more than one permit per resource"));
+            return reject(&request, Error::unsupported("more than one permit per resource"));
         };
-        let outlives = match request.operation {
+        let detach_for = match request.operation {
             Operation::Claim(_) => {
                 // Register the claim so that `list` finds the lock. The details are in the record.
-                let (state, now) = (HoldState::Waiting, self.world.now());
-                if self.claims().lists(&request, state, None, now) {
-                    self.registry.notify_one();
+                let (state, now) = (HoldState::Waiting, self.runtime.now());
+                if self.claims().register(&request, state, None, now) {
+                    self.registry_wake.notify_one();
                 }
                 let is_durable = request.durability != Durability::Server;
-                if is_durable && self.lags(&request.resource) && !self.has_permits(request.claim) {
+                if is_durable
+                    && self.is_lagging(&request.resource)
+                    && !self.has_permits(request.claim)
+                {
                     self.claim_permits_once_durable(engine, request);
                     return None;
                 }
@@ -97,16 +100,16 @@ impl Locks {
             }
             Operation::Release(ReleaseMode::Own { keep }) => {
                 if keep.is_zero() && !self.claims().is_open(request.claim) {
-                    self.forget_elsewhere(request.claim);
+                    self.unregister_claim(request.claim);
                 }
                 Some(keep).filter(|keep| !keep.is_zero())
             }
             _ => None,
         };
-        let Some(life) = outlives else { return engine.send(request) };
+        let Some(life) = detach_for else { return engine.send(request) };
         let locks = Arc::clone(self);
-        self.world.spawn(async move {
-            let reply = match (locks.list_for(&request, life).await, request.operation) {
+        self.runtime.spawn(async move {
+            let reply = match (locks.register_detached(&request, life).await, request.operation) {
                 // A hold must not be detached if other processes cannot find it.
                 (Err(error), Operation::Renew { .. }) => {
                     Some(request.refuse(error.into_error(&locks.space)))
@@ -114,7 +117,7 @@ impl Locks {
                 _ => engine.send(request.clone()),
             };
             if let Some(reply) = reply {
-                locks.answer(&request, reply);
+                locks.reply(&request, reply);
             }
         });
         None
@@ -124,13 +127,13 @@ impl Locks {
     /// error and blocks no other client.
     fn claim_permits_once_durable(self: &Arc<Locks>, engine: Arc<dyn Engine>, request: Request) {
         let (locks, (sender, confirmed)) = (Arc::clone(self), tokio::sync::oneshot::channel());
-        self.once_following(request.clone(), |result| drop(sender.send(result)));
-        self.world.spawn(async move {
-            let confirmed = confirmed.await.unwrap_or_else(|_| Err(closed()));
+        self.when_caught_up(request.clone(), |result| drop(sender.send(result)));
+        self.runtime.spawn(async move {
+            let confirmed = confirmed.await.unwrap_or_else(|_| Err(closed_error()));
             // Sent under this lock, so that the claim cannot follow its own release.
             let claims = locks.claims();
             let reply = match confirmed {
-                Ok(()) if claims.is_open(request.claim) && claims.is_last(&request) => {
+                Ok(()) if claims.is_open(request.claim) && claims.is_latest(&request) => {
                     engine.send(request.clone())
                 }
                 Ok(()) => Some(request.refuse(replaced())),
@@ -138,73 +141,74 @@ impl Locks {
             };
             drop(claims);
             if let Some(reply) = reply {
-                locks.answer(&request, reply);
+                locks.reply(&request, reply);
             }
         });
     }
 
     /// Moves a mutex claim that has found a record to the record engine.
-    pub(crate) fn join_record(self: &Arc<Locks>, request: Request, by: &Arc<Connection>) {
-        let now = self.world.now();
+    pub(crate) fn join_record(self: &Arc<Locks>, request: Request, conn: &Arc<Connection>) {
+        let now = self.runtime.now();
         let mut claims = self.claims();
-        claims.answered(request.claim, by);
+        claims.clear_in_flight(request.claim, conn);
         // Send while holding the mutex that any later request of the claim takes before it is sent:
         // a claim must never follow its own release.
         let reply = match self.permits.get() {
-            Some(_) if !claims.is_last(&request) => Some(request.refuse(replaced())),
+            Some(_) if !claims.is_latest(&request) => Some(request.refuse(replaced())),
             Some(permits) => {
-                if claims.stands(request.claim, HoldState::Waiting, None, now) {
-                    self.registry.notify_one();
+                if claims.set_state(request.claim, HoldState::Waiting, None, now) {
+                    self.registry_wake.notify_one();
                 }
                 permits.engine.send(request.clone())
             }
-            None => refuse(&request, Error::unsupported("more than one permit per resource")),
+            None => reject(&request, Error::unsupported("more than one permit per resource")),
         };
         drop(claims);
         if let Some(reply) = reply {
-            self.answer(&request, reply);
+            self.reply(&request, reply);
         }
     }
 }
 
-struct Records(Weak<Locks>);
+struct RedisRecords(Weak<Locks>);
 
-impl Records {
+impl RedisRecords {
     fn locks(&self) -> Result<Arc<Locks>, Error> {
-        self.0.upgrade().ok_or_else(closed)
+        self.0.upgrade().ok_or_else(closed_error)
     }
 
     async fn call<T>(
         &self,
         name: &ResourceName,
         call: impl FnOnce(&Locks) -> Call + Send,
-        read: fn(&WireReply) -> Result<T, Malformed>,
+        parse: fn(&WireReply) -> Result<T, Malformed>,
     ) -> Result<T, Error> {
         let locks = self.locks()?;
-        let by = locks.servers.of(locks.slot(name))?.driver()?;
-        locks.raise_first(&by, name);
-        locks.probe_publish(&by, name);
-        let call = locks.declared(call(&locks));
-        let raise = |by: &_| locks.raise_first(by, name);
-        let answer = locks.ask_after(&by, &call, locks.world.now() + CONNECT, raise).await;
-        answer.and_then(|answer| Ok(read(&answer)?)).map_err(|error| error.into_error(&locks.space))
+        let conn = locks.servers.node_for(locks.slot(name))?.driver_conn()?;
+        locks.init_slot(&conn, name);
+        locks.probe_publish(&conn, name);
+        let call = locks.declare_keys(call(&locks));
+        let raise = |conn: &_| locks.init_slot(conn, name);
+        let reply =
+            locks.eval_with_setup(&conn, &call, locks.runtime.now() + IO_TIMEOUT, raise).await;
+        reply.and_then(|reply| Ok(parse(&reply)?)).map_err(|error| error.into_error(&locks.space))
     }
 
     /// Enters the mutex queue, or refreshes the claim's entry. Returns `None` if the claim was
     /// granted, or if the lock has a record. In both cases the entry is gone.
-    async fn wait_for_turn(
+    async fn join_mutex_queue(
         &self,
         request: &Request,
-        ask: ClaimOptions,
+        options: ClaimOptions,
     ) -> Result<Option<ClaimReply>, Error> {
         // The record's token replaces that of the mutex grant.
-        let ask = ClaimOptions { spare: 0, ..ask };
+        let options = ClaimOptions { spare: 0, ..options };
         loop {
             let call =
-                |locks: &Locks| claim(locks.keys(request), request.claim, request.terms, ask);
+                |locks: &Locks| claim(locks.keys(request), request.claim, request.terms, options);
             return Ok(match self.call(&request.resource, call, ClaimOutcome::read).await? {
                 ClaimOutcome::Again => continue,
-                ClaimOutcome::Queued(by) => Some(ClaimReply::Queued(blocker(&by))),
+                ClaimOutcome::Queued(holder) => Some(ClaimReply::Queued(to_blocker(&holder))),
                 ClaimOutcome::Stale => Some(ClaimReply::Stale),
                 ClaimOutcome::Granted { .. } | ClaimOutcome::Busy(_) => None,
             });
@@ -212,7 +216,7 @@ impl Records {
     }
 
     /// Releases the claim's entry in the mutex queue, or its grant. `None` if it has neither.
-    async fn give_up_turn(
+    async fn leave_mutex_queue(
         &self,
         request: &Request,
         mode: ReleaseMode,
@@ -232,59 +236,59 @@ fn replaced() -> Error {
     Error::unavailable("a later request replaced this one")
 }
 
-fn closed() -> Error {
+fn closed_error() -> Error {
     Error::unavailable("the engine is closed")
 }
 
-impl RecordStore for Records {
+impl RecordStore for RedisRecords {
     const NAME: &'static str = super::NAME;
     const SWEEPS: Option<Duration> = None;
     const HAS_OTHER_QUEUE: bool = true;
 
     fn notifies(&self) -> bool {
-        self.0.upgrade().is_some_and(|locks| locks.notifications.arrive())
+        self.0.upgrade().is_some_and(|locks| locks.notifications.are_delivered())
     }
 
-    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
+    async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
         // The fifth field of a queue entry is its lifetime.
-        let micros = place.split(' ').nth(4).and_then(|life| life.parse().ok()).unwrap_or(0);
+        let micros = entry.split(' ').nth(4).and_then(|life| life.parse().ok()).unwrap_or(0);
         let place_life = Duration::from_micros(micros);
-        let new = NewRecord { text, life: life(text), place, place_life };
+        let new = NewRecord { text, life: record_ttl(text), place: entry, place_life };
         let call = |locks: &Locks| create(locks.space.keys(name), new);
-        let written = self.call(name, call, RecordOutcome::read).await?;
-        Ok(match written {
+        let outcome = self.call(name, call, RecordOutcome::read).await?;
+        Ok(match outcome {
             RecordOutcome::Done(write) => Write::Done(write),
-            RecordOutcome::Appended(found) => Write::Appended(stored(found)),
-            RecordOutcome::Found(found) => Write::Conflict(stored(found)),
+            RecordOutcome::Appended(found) => Write::Appended(to_stored(found)),
+            RecordOutcome::Found(found) => Write::Conflict(to_stored(found)),
         })
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         let Change { version, time_base, valid_for, text, notifications } = change;
         let base_us = time_base.map(|base| base.as_nanos() / 1000);
-        let new = RecordSwap { write: version, base_us, valid_for, text, life: life(text) };
+        let new = RecordSwap { write: version, base_us, valid_for, text, life: record_ttl(text) };
         let messages = notifications.iter().map(|notification| RecordMessage {
             client: notification.client,
             text: &notification.message,
             token: notification.token,
         });
         let call = |locks: &Locks| swap(locks.space.keys(name), new, messages);
-        let written = self.call(name, call, RecordOutcome::read).await?;
-        Ok(match written {
+        let outcome = self.call(name, call, RecordOutcome::read).await?;
+        Ok(match outcome {
             RecordOutcome::Done(write) => Write::Done(write),
             RecordOutcome::Appended(found) | RecordOutcome::Found(found) => {
-                Write::Conflict(stored(found))
+                Write::Conflict(to_stored(found))
             }
         })
     }
 
     async fn in_other_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
         Ok(match request.operation {
-            Operation::Claim(ask) => {
-                self.wait_for_turn(request, ask).await?.map(|reply| Reply::Claim(Ok(reply)))
+            Operation::Claim(options) => {
+                self.join_mutex_queue(request, options).await?.map(|reply| Reply::Claim(Ok(reply)))
             }
             Operation::Release(mode) => {
-                self.give_up_turn(request, mode).await?.map(|reply| Reply::Release(Ok(reply)))
+                self.leave_mutex_queue(request, mode).await?.map(|reply| Reply::Release(Ok(reply)))
             }
             Operation::Renew { .. } => None,
         })
@@ -292,14 +296,14 @@ impl RecordStore for Records {
 
     async fn load_durable(&self, request: &Request) -> Result<Stored, Error> {
         let (locks, (sender, confirmed)) = (self.locks()?, tokio::sync::oneshot::channel());
-        let nothing =
+        let empty =
             NewRecord { text: "", life: Duration::ZERO, place: "", place_life: Duration::ZERO };
-        let read = create(locks.keys(request), nothing);
+        let read = create(locks.keys(request), empty);
         // The receiver may have been dropped.
         locks.read_durably(request.clone(), read, Box::new(|reply| drop(sender.send(reply))));
-        let reply = confirmed.await.unwrap_or_else(|_| Err(closed()))?;
+        let reply = confirmed.await.unwrap_or_else(|_| Err(closed_error()))?;
         Ok(match RecordOutcome::read(&reply) {
-            Ok(RecordOutcome::Found(found)) => stored(found),
+            Ok(RecordOutcome::Found(found)) => to_stored(found),
             _ => Stored::absent(),
         })
     }
@@ -324,23 +328,23 @@ impl RecordStore for Records {
 }
 
 /// The time from a record's base until its last lease or queue entry expires.
-fn life(text: &str) -> Duration {
+fn record_ttl(text: &str) -> Duration {
     const BASE: Instant = Instant::from_nanos(1 << 60);
     let Ok(record) = Record::read(text, BASE, 1) else { return Duration::ZERO };
     let holds = record.holds.iter().map(|hold| hold.lease_end + hold.lock_delay);
-    let ends = holds.chain(record.places.iter().map(|place| place.end));
+    let ends = holds.chain(record.places.iter().map(|entry| entry.end));
     ends.max().map_or(Duration::ZERO, |end| end.since(BASE))
 }
 
-fn stored(found: FoundRecord) -> Stored {
+fn to_stored(found: FoundRecord) -> Stored {
     let instant = |micros: u64| Instant::from_nanos(micros.saturating_mul(1000));
     let now = instant(found.now_us);
     if found.value.is_empty() && found.left == Some(Duration::ZERO) {
         return Stored { now, time_base: now, ..Stored::absent() };
     }
     let Some(value) = RecordValue::read(&found.value) else {
-        let by = LockValue::read(&found.value).claim();
-        let blocker = Some(Blocker { by, lease_left: found.left });
+        let holder = LockValue::read(&found.value).claim();
+        let blocker = Some(Blocker { by: holder, lease_left: found.left });
         return Stored { version: Stored::BLOCKED, now, blocker, ..Stored::absent() };
     };
     let (version, token_base, time_base) = (value.write, value.token_base, instant(value.base_us));

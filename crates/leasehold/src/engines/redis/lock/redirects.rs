@@ -1,12 +1,12 @@
 //! Cluster support: requests follow redirects, and each slot has its own token counter.
 
-use super::locks::{Locks, Script, When};
+use super::locks::{Locks, Script, SendKind};
 use crate::engine::Operation;
-use crate::engines::redis::transport::cluster::{Cluster, Redirect, Refused};
+use crate::engines::redis::transport::cluster::{Cluster, Redirect, Redirected};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
-use crate::engines::redis::transport::node::CONNECT;
-use crate::engines::redis::transport::script::{eval, only_reply};
+use crate::engines::redis::transport::node::IO_TIMEOUT;
+use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use leasehold_core::{Instant, ResourceName};
 use leasehold_wire::{counter, raise};
@@ -21,59 +21,60 @@ impl Locks {
         (cluster, redirect): (Arc<Cluster>, Redirect),
     ) {
         let locks = Arc::clone(self);
-        self.world.spawn(async move {
-            let refused = Refused {
-                by: &script.by,
-                before: script.refusals,
-                may_ask: matches!(script.request.operation, Operation::Renew { .. }),
+        self.runtime.spawn(async move {
+            let rejected = Redirected {
+                conn: &script.conn,
+                redirects: script.redirects,
+                follows_ask: matches!(script.request.operation, Operation::Renew { .. }),
                 deadline: script.request.deadline,
             };
-            let Some(next) = cluster.follow(&redirect, refused).await else {
-                return (script.then)(&locks, script, Err(CommandError::NotSent));
+            let Some(next) = cluster.follow(&redirect, rejected).await else {
+                return (script.handler)(&locks, script, Err(CommandError::NotSent));
             };
             if matches!(script.request.operation, Operation::Claim(_)) {
-                locks.claims().moves(script.request.claim, &script.by, &next.by);
+                locks.claims().reroute(script.request.claim, &script.conn, &next.conn);
             }
-            (script.by, script.asking) = (next.by, next.asking);
-            script.refusals += 1;
-            locks.run(script, When::Again, false);
+            (script.conn, script.asking) = (next.conn, next.asking);
+            script.redirects += 1;
+            locks.run(script, SendKind::Resend, false);
         });
     }
 
     /// Returns the connection on which to retry a request that belongs to no claim, or `error` if
     /// that is not a redirect. On a Cluster, this must run on the driver thread.
-    pub(crate) async fn next_after(
+    pub(crate) async fn follow_redirect(
         &self,
         error: CommandError,
-        (by, before): (&Arc<Connection>, u32),
+        (conn, redirects): (&Arc<Connection>, u32),
         deadline: Instant,
     ) -> Result<Arc<Connection>, CommandError> {
-        let Some((cluster, redirect)) = self.servers.refused(by, &error) else {
+        let Some((cluster, redirect)) = self.servers.on_rejection(conn, &error) else {
             return Err(error);
         };
-        let refused = Refused { by, before, may_ask: false, deadline };
-        let next = cluster.follow(&redirect, refused).await;
-        next.map(|next| next.by).ok_or(CommandError::NotSent)
+        let rejected = Redirected { conn, redirects, follows_ask: false, deadline };
+        let next = cluster.follow(&redirect, rejected).await;
+        next.map(|next| next.conn).ok_or(CommandError::NotSent)
     }
 
     /// Raises a slot's token counter to the server's clock before a connection's first request in
     /// that slot. The server may be a replica that was promoted without the latest grants.
-    pub(crate) fn raise_first(self: &Arc<Locks>, by: &Arc<Connection>, resource: &ResourceName) {
-        if !matches!(self.servers, Servers::Cluster(_)) || !by.is_first_in(self.slot(resource)) {
+    pub(crate) fn init_slot(self: &Arc<Locks>, conn: &Arc<Connection>, resource: &ResourceName) {
+        if !matches!(self.servers, Servers::Cluster(_)) || !conn.mark_slot_used(self.slot(resource))
+        {
             return;
         }
         // Send the source, since the server may not have the script cached.
-        let raise = eval(&raise(&self.space.keys(resource).counter), true);
+        let raise = eval_cmd(&raise(&self.space.keys(resource).counter), true);
         let (locks, resource) = (Arc::clone(self), resource.clone());
-        let carrier = Arc::clone(by);
-        let raised = Box::new(move |values| match only_reply(values, "raise").map(counter) {
+        let sent_on = Arc::clone(conn);
+        let on_reply = Box::new(move |values| match single_reply(values, "raise").map(counter) {
             Ok(Ok(counter)) => {
-                locks.floor(&resource).fetch_max(counter, Ordering::AcqRel);
+                locks.token_floor(&resource).fetch_max(counter, Ordering::AcqRel);
             }
             // The next request raises it.
-            _ => carrier.forget_slot(locks.slot(&resource)),
+            _ => sent_on.forget_slot(locks.slot(&resource)),
         });
         // If this cannot be sent, neither can the request that follows it.
-        let _ = by.send(&[raise], self.world.now() + CONNECT, raised);
+        let _ = conn.send(&[raise], self.runtime.now() + IO_TIMEOUT, on_reply);
     }
 }

@@ -7,8 +7,8 @@ use super::inspect;
 use super::locks::Locks;
 use crate::engine::changes::{NextChange, wait_for_change};
 use crate::engine::{ClaimInfo, Inspection};
-use crate::engines::redis::transport::node::CONNECT;
-use crate::engines::redis::transport::script::replies;
+use crate::engines::redis::transport::node::IO_TIMEOUT;
+use crate::engines::redis::transport::script::to_replies;
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use leasehold_wire::Reply;
@@ -19,45 +19,45 @@ use std::sync::atomic::Ordering;
 pub(crate) async fn watch(
     locks: &Locks,
     resource: &ResourceName,
-    seen: &Inspection,
+    previous: &Inspection,
 ) -> Result<Inspection, Error> {
     let is_incomplete = |holder: &ClaimInfo| {
         holder.foreign.is_none() && (holder.about.is_none() || holder.token.is_none())
     };
-    if seen.holders.iter().any(is_incomplete) {
+    if previous.holders.iter().any(is_incomplete) {
         // These arrive in the client's registry, which does not change the lock's key.
         return Err(Error::unsupported(
             "a holder's client and token arrive without a notification",
         ));
     }
-    wait_for_change(&locks.world, seen, || async {
+    wait_for_change(&locks.runtime, previous, || async {
         let change = subscribe(locks, resource).await?;
-        let deadline = locks.world.now() + CONNECT;
-        Ok((change, inspect::one(locks, resource.clone(), deadline).await?))
+        let deadline = locks.runtime.now() + IO_TIMEOUT;
+        Ok((change, inspect::inspect_lock(locks, resource.clone(), deadline).await?))
     })
     .await
 }
 
 async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange, Error> {
-    let refused = || Error::unsupported("the server does not track keys for this client");
-    let node = locks.servers.of(locks.slot(resource))?;
+    let unsupported = || Error::unsupported("the server does not track keys for this client");
+    let node = locks.servers.node_for(locks.slot(resource))?;
     // A subscription proves that the server speaks RESP3, without which tracking reports nothing.
-    if !node.driver()?.is_subscribed() || locks.refuses_tracking.load(Ordering::Relaxed) {
-        return Err(refused());
+    if !node.driver_conn()?.is_subscribed() || locks.rejects_tracking.load(Ordering::Relaxed) {
+        return Err(unsupported());
     }
     // Avoid the connection for renewals: some Redis versions put invalidations inside a reply.
-    let (connection, key) = (node.for_looks().await?, locks.space.keys(resource).lock);
+    let (connection, key) = (node.read_connection().await?, locks.space.keys(resource).lock);
     let change = connection.next_invalidation(&key);
-    let words: [&[&str]; 3] =
+    let args: [&[&str]; 3] =
         [&["CLIENT", "TRACKING", "ON", "OPTIN"], &["CLIENT", "CACHING", "YES"], &["EXISTS", &key]];
-    let commands = words.map(|words| cmd(words[0]).arg(&words[1..]).clone());
-    let answers = replies(connection.request(&commands, locks.world.now() + CONNECT).await);
-    let answers = answers.map_err(|error| error.into_error(&locks.space))?;
-    match answers.iter().find(|answer| matches!(answer, Reply::Error(..))) {
+    let commands = args.map(|args| cmd(args[0]).arg(&args[1..]).clone());
+    let results = to_replies(connection.request(&commands, locks.runtime.now() + IO_TIMEOUT).await);
+    let results = results.map_err(|error| error.into_error(&locks.space))?;
+    match results.iter().find(|reply| matches!(reply, Reply::Error(..))) {
         None => Ok(change),
         Some(Reply::Error(code, _)) if code == "NOPERM" || code == "ERR" => {
-            locks.refuses_tracking.store(true, Ordering::Relaxed);
-            Err(refused())
+            locks.rejects_tracking.store(true, Ordering::Relaxed);
+            Err(unsupported())
         }
         // The server is loading, or a Cluster has moved the slot.
         Some(_) => Err(Error::unavailable("the server cannot currently track the key")),

@@ -1,7 +1,7 @@
 //! Claims: usually one round of votes. Under contention, waiters first queue at the gate.
 
-use super::gate::{Gate, replaced};
-use super::votes::{Unusable, Votes};
+use super::gate::{Gate, superseded};
+use super::votes::{RoundError, VoteRound};
 use super::{Quorum, QuorumClaim};
 use crate::engine::{Reply, Request};
 use crate::error::Error;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How many times a claim repeats a contested round before it withdraws.
-const MOST_ROUNDS: u32 = 8;
+const MAX_ROUNDS: u32 = 8;
 
 impl Quorum {
-    pub(super) fn claim(self: &Arc<Quorum>, request: Request, ask: ClaimOptions) {
-        let now = self.world.now();
+    pub(super) fn claim(self: &Arc<Quorum>, request: Request, options: ClaimOptions) {
+        let now = self.runtime.now();
         let open = QuorumClaim {
-            last: request.number,
+            latest: request.number,
             ballot: None,
             may_hold_until: now,
             gate: Gate::default(),
@@ -28,115 +28,122 @@ impl Quorum {
         let may_hold = {
             let mut claims = self.claims();
             let open = claims.entry(request.claim).or_insert(open);
-            open.last = request.number;
+            open.latest = request.number;
             now < open.may_hold_until
         };
         let contended = self.members[0].locks.claims().is_contended(&request.resource, now);
         // A claim whose last reply was lost may hold the lock, and must not wait behind itself.
-        if ask.wait && !may_hold && (!ask.first || contended) {
+        if options.wait && !may_hold && (!options.first || contended) {
             let quorum = Arc::clone(self);
-            return self.world.spawn(async move {
-                quorum.claim_by_gate((request, ask), Blocker::default()).await
+            return self.runtime.spawn(async move {
+                quorum.claim_by_gate((request, options), Blocker::default()).await
             });
         }
-        let Some(mut votes) = self.vote(&request, ask.spare) else { return };
+        let Some(mut votes) = self.request_votes(&request, options.spare) else { return };
         let quorum = Arc::clone(self);
-        self.run(request.awaited, async move {
+        self.spawn_handler(request.awaited, async move {
             let outcome = votes.outcome(&quorum, &request).await;
             if let Ok(RoundOutcome::Granted) = outcome {
-                quorum.granted(&request, &votes);
-                return votes.rest(&quorum, &request).await;
+                quorum.on_granted(&request, &votes);
+                return votes.drain(&quorum, &request).await;
             }
             // The rest may need a timer, which the caller's runtime may lack.
-            let world = quorum.world.clone();
-            world.spawn(async move { quorum.go_on((request, ask), votes, outcome).await });
+            let runtime = quorum.runtime.clone();
+            runtime.spawn(async move {
+                quorum.continue_claim((request, options), votes, outcome).await
+            });
         });
     }
 
     /// Repeats a first round that may still succeed. Otherwise the claim waits, or reports busy.
-    async fn go_on(
+    async fn continue_claim(
         self: &Arc<Quorum>,
-        (request, ask): (Request, ClaimOptions),
-        votes: Votes,
-        outcome: Result<RoundOutcome, Unusable>,
+        (request, options): (Request, ClaimOptions),
+        votes: VoteRound,
+        outcome: Result<RoundOutcome, RoundError>,
     ) {
-        let Some(by) = self.rounds((&request, ask), votes, outcome).await else { return };
-        self.met_others(&request.resource);
-        if ask.wait {
-            return self.claim_by_gate((request, ask), by).await;
+        let Some(holder) = self.run_rounds((&request, options), votes, outcome).await else {
+            return;
+        };
+        self.mark_contended(&request.resource);
+        if options.wait {
+            return self.claim_by_gate((request, options), holder).await;
         }
-        self.answer(&request, Reply::Claim(Ok(ClaimReply::Busy(by))));
+        self.reply(&request, Reply::Claim(Ok(ClaimReply::Busy(holder))));
     }
 
     /// Claims in the gate's order. `holder` had the lock when the claim was last rejected.
     async fn claim_by_gate(
         self: &Arc<Quorum>,
-        (request, ask): (Request, ClaimOptions),
-        by: Blocker,
+        (request, options): (Request, ClaimOptions),
+        holder: Blocker,
     ) {
-        let by = match self.pass_gate(&request, ask).await {
-            Err(error) => return self.failed(&request, error),
+        let holder = match self.acquire_gate(&request, options).await {
+            Err(error) => return self.fail_claim(&request, error),
             // Only the claim that holds the gate needs to know when the lock becomes free.
-            Ok(false) => Blocker { lease_left: None, ..by },
+            Ok(false) => Blocker { lease_left: None, ..holder },
             Ok(true) => {
-                let Some(mut votes) = self.vote(&request, ask.spare) else {
-                    return self.failed(&request, replaced());
+                let Some(mut votes) = self.request_votes(&request, options.spare) else {
+                    return self.fail_claim(&request, superseded());
                 };
                 let outcome = votes.outcome(self, &request).await;
-                let Some(by) = self.rounds((&request, ask), votes, outcome).await else { return };
-                by
+                let Some(holder) = self.run_rounds((&request, options), votes, outcome).await
+                else {
+                    return;
+                };
+                holder
             }
         };
-        self.list_as(&request, HoldState::Waiting, None);
-        self.answer(&request, Reply::Claim(Ok(ClaimReply::Queued(by))));
+        self.register(&request, HoldState::Waiting, None);
+        self.reply(&request, Reply::Claim(Ok(ClaimReply::Queued(holder))));
     }
 
     /// Repeats rounds while one may succeed right away. Either replies to the request and returns
     /// `None`, or returns the claim that holds the lock.
-    async fn rounds(
+    async fn run_rounds(
         &self,
-        (request, ask): (&Request, ClaimOptions),
-        mut votes: Votes,
-        mut outcome: Result<RoundOutcome, Unusable>,
+        (request, options): (&Request, ClaimOptions),
+        mut votes: VoteRound,
+        mut outcome: Result<RoundOutcome, RoundError>,
     ) -> Option<Blocker> {
         for round in 0.. {
-            let by = match outcome {
+            let blocked = match outcome {
                 Ok(RoundOutcome::Granted) => {
-                    self.granted(request, &votes);
+                    self.on_granted(request, &votes);
                     return None;
                 }
                 Ok(RoundOutcome::Missing) => {
-                    self.failed(request, votes.error(self));
+                    self.fail_claim(request, votes.error(self));
                     return None;
                 }
-                Err(Unusable::Stale) => {
-                    self.answer(request, Reply::Claim(Ok(ClaimReply::Stale)));
+                Err(RoundError::Stale) => {
+                    self.reply(request, Reply::Claim(Ok(ClaimReply::Stale)));
                     return None;
                 }
-                Err(Unusable::Error(error)) => {
-                    votes.take_back(self, request);
-                    self.failed(request, error);
+                Err(RoundError::NameConflict(error)) => {
+                    votes.withdraw(self, request);
+                    self.fail_claim(request, error);
                     return None;
                 }
                 Ok(RoundOutcome::TooLow) => None,
                 Ok(RoundOutcome::Split { insists: true, rival }) => Some((rival, true)),
-                Ok(RoundOutcome::Held(by) | RoundOutcome::Split { rival: by, .. }) => {
-                    Some((by, self.was_freed(request.claim)))
+                Ok(RoundOutcome::Held(holder) | RoundOutcome::Split { rival: holder, .. }) => {
+                    Some((holder, self.was_just_released(request.claim)))
                 }
             };
-            if let Some((by, soon_free)) = by {
-                if !soon_free || round >= MOST_ROUNDS {
-                    votes.take_back(self, request);
-                    return Some(by);
+            if let Some((holder, may_retry)) = blocked {
+                if !may_retry || round >= MAX_ROUNDS {
+                    votes.withdraw(self, request);
+                    return Some(holder);
                 }
-                self.world.sleep(Duration::from_millis(1 << round.min(4))).await;
+                self.runtime.sleep(Duration::from_millis(1 << round.min(4))).await;
             }
-            if self.world.now() >= request.deadline {
-                self.failed(request, RequestError::unanswered());
+            if self.runtime.now() >= request.deadline {
+                self.fail_claim(request, RequestError::unanswered());
                 return None;
             }
-            let Some(next) = self.vote(request, ask.spare) else {
-                self.failed(request, replaced());
+            let Some(next) = self.request_votes(request, options.spare) else {
+                self.fail_claim(request, superseded());
                 return None;
             };
             votes = next;
@@ -145,30 +152,30 @@ impl Quorum {
         None
     }
 
-    fn granted(&self, request: &Request, votes: &Votes) {
+    fn on_granted(&self, request: &Request, votes: &VoteRound) {
         let Some(token) = Token::new(0, votes.ballot) else {
-            return self.failed(
+            return self.fail_claim(
                 request,
                 Error::unavailable("the servers' clocks exceed the largest token").maybe_done(),
             );
         };
         // Let the next waiter try.
-        if let Some(left) = self.leave_gate(request, ReleaseMode::Own { keep: Duration::ZERO }) {
-            self.world.spawn(async move {
-                left.await;
+        if let Some(leaving) = self.leave_gate(request, ReleaseMode::Own { keep: Duration::ZERO }) {
+            self.runtime.spawn(async move {
+                leaving.await;
             });
             if request.number == ReqNo(1) {
-                let now = self.world.now();
-                self.members[0].locks.claims().met(&request.resource, false, now);
+                let now = self.runtime.now();
+                self.members[0].locks.claims().set_contended(&request.resource, false, now);
             }
         }
-        self.list_as(request, HoldState::Held, Some(token));
+        self.register(request, HoldState::Held, Some(token));
         let bound = LeaseSpan::FromSend(request.terms.ttl);
         let grant = Grant { claim: request.claim, token, spare: votes.spare, bound };
-        self.answer(request, Reply::Claim(Ok(ClaimReply::Granted(grant))));
+        self.reply(request, Reply::Claim(Ok(ClaimReply::Granted(grant))));
     }
 
-    fn failed(&self, request: &Request, error: Error) {
-        self.answer(request, request.refuse(error));
+    fn fail_claim(&self, request: &Request, error: Error) {
+        self.reply(request, request.refuse(error));
     }
 }

@@ -7,7 +7,7 @@ use crate::url::clean_url;
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
-const MAX_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_MAX_TTL: Duration = Duration::from_secs(300);
 
 pub(super) struct Config {
     pub(super) targets: Vec<Target>,
@@ -22,24 +22,24 @@ pub(super) struct Config {
 /// # Errors
 /// The URL is invalid.
 pub fn servers(url: &str) -> Result<Vec<String>, Error> {
-    Ok(Config::read(url).map_err(|error| error.on(NAME))?.urls)
+    Ok(Config::parse(url).map_err(|error| error.on(NAME))?.urls)
 }
 
 impl Config {
     /// Parses the URL forms that [`super::RedlockEngine::connect`] lists. Errors omit the password.
-    pub(super) fn read(url: &str) -> Result<Config, Error> {
-        Config::read_with(url, &RedisOptions::new())
+    pub(super) fn parse(url: &str) -> Result<Config, Error> {
+        Config::parse_with(url, &RedisOptions::new())
     }
 
-    pub(super) fn read_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
+    pub(super) fn parse_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
         let url = clean_url(url)?;
-        let mut hosts = Hosts::read(&url, "redlocks")?;
-        let max_ttl = hosts.take("max_ttl")?.map_or(Ok(MAX_TTL), duration)?;
+        let mut hosts = Hosts::parse(&url, "redlocks")?;
+        let max_ttl = hosts.take_option("max_ttl")?.map_or(Ok(DEFAULT_MAX_TTL), parse_max_ttl)?;
         let urls: Vec<String> =
-            hosts.names.iter().map(|host| hosts.url_of(host, hosts.path)).collect();
+            hosts.names.iter().map(|host| hosts.server_url(host, hosts.path)).collect();
         let targets = urls
             .iter()
-            .map(|url| Target::read(url, options))
+            .map(|url| Target::parse(url, options))
             .collect::<Result<Vec<Target>, Error>>()?;
         check_hosts(&hosts.names, &targets)?;
         Ok(Config { targets, urls, max_ttl })
@@ -53,10 +53,10 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
             hosts.iter().filter(|host| !host.is_empty()).count()
         )));
     }
-    let mut places: Vec<String> =
+    let mut addresses: Vec<String> =
         targets.iter().map(|target| format!("{:?}", target.address)).collect();
-    places.sort();
-    match places.windows(2).find(|pair| pair[0] == pair[1]) {
+    addresses.sort();
+    match addresses.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(pair) => {
             Err(Error::config(format!("the URL names {} twice: each server has one vote", pair[0])))
         }
@@ -64,7 +64,7 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
     }
 }
 
-fn duration(text: &str) -> Result<Duration, Error> {
+fn parse_max_ttl(text: &str) -> Result<Duration, Error> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let ms = match &text[digits..] {
         "ms" => Some(1),
@@ -73,12 +73,12 @@ fn duration(text: &str) -> Result<Duration, Error> {
         "h" => Some(3_600_000),
         _ => None,
     };
-    let spans =
+    let millis =
         text[..digits].parse::<u64>().ok().zip(ms).and_then(|(count, ms)| count.checked_mul(ms));
-    let span = spans
+    let ttl = millis
         .map(Duration::from_millis)
-        .filter(|span| (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL).contains(span));
-    span.ok_or_else(|| {
+        .filter(|ttl| (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL).contains(ttl));
+    ttl.ok_or_else(|| {
         Error::config(format!(
             "max_ttl must be a duration from 400ms to 24h, such as 5m, got {text:?}"
         ))
@@ -90,20 +90,20 @@ mod tests {
     use super::*;
     use crate::ErrorKind;
 
-    fn refused(url: &str) -> String {
-        let error = Config::read(url).err().expect("the URL is invalid");
+    fn error_of(url: &str) -> String {
+        let error = Config::parse(url).err().expect("the URL is invalid");
         assert_eq!(error.kind(), ErrorKind::Config);
         error.to_string()
     }
 
     #[test]
-    fn a_url_names_all_servers_with_one_user_database_and_prefix() {
+    fn servers_share_user_database_and_prefix() {
         let config =
-            Config::read("redlock://me:p%40ss@a,b:7001,[::1]:7002/3?prefix=app%3A&max_ttl=90s")
+            Config::parse("redlock://me:p%40ss@a,b:7001,[::1]:7002/3?prefix=app%3A&max_ttl=90s")
                 .unwrap();
-        let places: Vec<String> =
+        let addresses: Vec<String> =
             config.targets.iter().map(|target| format!("{:?}", target.address)).collect();
-        assert_eq!(places, ["a:6379", "b:7001", "::1:7002"]);
+        assert_eq!(addresses, ["a:6379", "b:7001", "::1:7002"]);
         assert!(
             config
                 .targets
@@ -112,26 +112,26 @@ mod tests {
         );
         assert!(config.targets.iter().all(|target| target.space.prefix() == "app:"));
         assert_eq!(config.max_ttl, Duration::from_secs(90));
-        assert_eq!(Config::read("redlock://a,b,c").unwrap().max_ttl, MAX_TTL);
+        assert_eq!(Config::parse("redlock://a,b,c").unwrap().max_ttl, DEFAULT_MAX_TTL);
     }
 
     #[test]
-    fn fewer_than_three_servers_or_one_of_them_twice_is_refused() {
+    fn too_few_or_duplicate_servers_are_rejected() {
         for url in ["redlock://a", "redlock://a,b", "redlock://", "redlock://a,,b"] {
-            assert!(refused(url).contains("three or more"), "{url}");
+            assert!(error_of(url).contains("three or more"), "{url}");
         }
         assert_eq!(
-            refused("redlock://a,b,a:6379"),
+            error_of("redlock://a,b,a:6379"),
             "the URL names a:6379 twice: each server has one vote"
         );
-        assert!(Config::read("redlock://a,b,c,d").is_ok());
+        assert!(Config::parse("redlock://a,b,c,d").is_ok());
     }
 
     #[test]
-    fn a_wrong_option_is_refused_without_the_password() {
-        assert!(refused("redlock://a,b,c?max_ttl=5").contains("such as 5m"));
-        assert!(refused("redlock://a,b,c?max_ttl=48h").contains("24h"));
-        assert!(refused("redlock://a,b,c?max_ttl=5m&max_ttl=6m").contains("twice"));
-        assert!(!refused("redlock://me:hunter2@a,b,c?nope=1").contains("hunter2"));
+    fn invalid_option_is_rejected_without_showing_password() {
+        assert!(error_of("redlock://a,b,c?max_ttl=5").contains("such as 5m"));
+        assert!(error_of("redlock://a,b,c?max_ttl=48h").contains("24h"));
+        assert!(error_of("redlock://a,b,c?max_ttl=5m&max_ttl=6m").contains("twice"));
+        assert!(!error_of("redlock://me:hunter2@a,b,c?nope=1").contains("hunter2"));
     }
 }

@@ -1,7 +1,7 @@
 //! The `doctor` checks of a quorum: each server on its own, and whether it votes.
 
 use super::config::Config;
-use super::member::place_of;
+use super::member::addr_of;
 use super::{NAME, Quorum, membership};
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::diagnose as single;
@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 /// Single-server checks that do not apply to a quorum. A server that lost its data, or was replaced
 /// by a replica, does not vote until all old leases have expired. The quorum's locks look like
 /// those of a foreign client.
-const NOT_HERE: [&str; 7] = [
+const SKIPPED_CHECKS: [&str; 7] = [
     "redis.persistence",
     "redis.fsync",
     "redis.disk",
@@ -26,62 +26,62 @@ const NOT_HERE: [&str; 7] = [
 /// Checks the servers that `url` names. Runs on the driver thread. Fails if the URL is invalid.
 pub(crate) async fn diagnose(
     url: &str,
-    world: &World,
+    runtime: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let config = Config::read(url).map_err(|error| error.on(NAME))?;
+    let config = Config::parse(url).map_err(|error| error.on(NAME))?;
     let urls = config.urls.clone();
-    let places: Vec<String> = config.targets.iter().map(place_of).collect();
+    let addrs: Vec<String> = config.targets.iter().map(addr_of).collect();
     // Checking the votes creates the quorum if it is new, which is a write.
-    let mut findings = if read_only { Vec::new() } else { votes(config, world).await };
-    findings.extend((urls.len() % 2 == 0).then(|| even(urls.len())));
-    for (place, url) in places.iter().zip(&urls) {
+    let mut findings = if read_only { Vec::new() } else { check_votes(config, runtime).await };
+    findings.extend((urls.len() % 2 == 0).then(|| even_count_finding(urls.len())));
+    for (addr, url) in addrs.iter().zip(&urls) {
         // An unreachable server already has a finding.
-        let found = single::diagnose(url, world, read_only).await.unwrap_or_default();
+        let found = single::diagnose(url, runtime, read_only).await.unwrap_or_default();
         let found = found
             .into_iter()
-            .filter(|finding| !NOT_HERE.iter().any(|id| finding.id.starts_with(id)));
+            .filter(|finding| !SKIPPED_CHECKS.iter().any(|id| finding.id.starts_with(id)));
         findings.extend(
-            found
-                .map(|finding| Finding { title: format!("{place}: {}", finding.title), ..finding }),
+            found.map(|finding| Finding { title: format!("{addr}: {}", finding.title), ..finding }),
         );
     }
     Ok(findings)
 }
 
-async fn votes(config: Config, world: &World) -> Vec<Finding> {
+async fn check_votes(config: Config, runtime: &World) -> Vec<Finding> {
     let (client, about) = (World::unique(), ClientInfo::this_process(None));
-    let context = Context { world: world.clone(), client, about, events: EventSender::new(|_| {}) };
+    let context =
+        Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
     let quorum = Quorum::new(config, &context);
     // A failure to connect shows in the server's vote.
     join_all(quorum.members.iter().map(|member| member.node.keep_connected())).await;
-    membership::refresh(&quorum, membership::PATIENCE).await;
-    let refusals: Vec<Option<Error>> =
-        quorum.members.iter().map(|member| member.voting(false).err()).collect();
+    membership::refresh(&quorum, membership::REPLY_TIMEOUT).await;
+    let errors: Vec<Option<Error>> =
+        quorum.members.iter().map(|member| member.voter(false).err()).collect();
     quorum.close();
-    let has_majority = refusals.iter().flatten().count() <= (refusals.len() - 1) / 2;
-    let votes = quorum.members.iter().zip(&refusals);
-    votes.map(|(member, refusal)| vote(&member.place, refusal.as_ref(), has_majority)).collect()
+    let has_majority = errors.iter().flatten().count() <= (errors.len() - 1) / 2;
+    let members = quorum.members.iter().zip(&errors);
+    members.map(|(member, error)| to_finding(&member.addr, error.as_ref(), has_majority)).collect()
 }
 
-fn vote(place: &str, refusal: Option<&Error>, has_majority: bool) -> Finding {
+fn to_finding(addr: &str, error: Option<&Error>, has_majority: bool) -> Finding {
     let id = "redlock.vote";
-    let Some(refusal) = refusal else {
-        return Finding::ok(id, "the server votes", format!("{place} votes"));
+    let Some(error) = error else {
+        return Finding::ok(id, "the server votes", format!("{addr} votes"));
     };
-    let check = if has_majority && refusal.kind() == ErrorKind::Unavailable {
-        Finding::warning(id, format!("{place} does not vote"), refusal.to_string())
+    let finding = if has_majority && error.kind() == ErrorKind::Unavailable {
+        Finding::warning(id, format!("{addr} does not vote"), error.to_string())
     } else {
-        Finding::danger(id, format!("{place} does not vote"), refusal.to_string())
+        Finding::danger(id, format!("{addr} does not vote"), error.to_string())
     };
-    check.means(if has_majority {
+    finding.means(if has_majority {
         "the other servers are a majority, so locks work, but fewer further failures can be tolerated"
     } else {
         "no majority votes, so no lock is granted or renewed"
     })
 }
 
-fn even(servers: usize) -> Finding {
+fn even_count_finding(servers: usize) -> Finding {
     Finding::note(
         "redlock.even",
         format!("{servers} servers tolerate no more failures than {}", servers - 1),

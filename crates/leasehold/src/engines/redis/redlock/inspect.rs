@@ -4,7 +4,7 @@ use super::Quorum;
 use super::member::Member;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::engines::redis::lock::inspect::{
-    AT_ONCE, Registries, all_registries, listed, read_lock, registries_of,
+    MAX_CONCURRENCY, Registries, claim_info, read_all_registries, read_lock, read_registries,
 };
 use crate::engines::redis::transport::connection::Connection;
 use crate::error::Error;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for the remaining servers once a majority has replied.
-const GRACE: Duration = Duration::from_millis(100);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 
 struct View {
     lock: LockView,
@@ -27,7 +27,7 @@ struct View {
 
 impl View {
     fn claims(&self) -> impl Iterator<Item = ClaimId> {
-        voted_for(&self.lock.holder)
+        parse_vote(&self.lock.holder)
             .map(|vote| vote.claim)
             .into_iter()
             .chain(self.waiters().map(|(claim, _)| claim))
@@ -38,66 +38,70 @@ impl View {
         let first = self.gate.holder.record.claim().map(|claim| (claim, self.gate.holder.left));
         first
             .into_iter()
-            .chain(self.gate.waiters.iter().map(|waiting| (waiting.claim, Some(waiting.left))))
+            .chain(self.gate.waiters.iter().map(|waiter| (waiter.claim, Some(waiter.left))))
     }
 }
 
-fn voted_for(state: &LockState) -> Option<VotedFor> {
+fn parse_vote(state: &LockState) -> Option<VotedFor> {
     if let Record::Foreign(value) = &state.record { VotedFor::read(value) } else { None }
 }
 
-pub(super) async fn one(
+pub(super) async fn inspect_lock(
     quorum: &Arc<Quorum>,
     resource: ResourceName,
     deadline: Instant,
 ) -> Result<Inspection, Error> {
     let name = &resource;
-    let seen = gather(quorum, deadline, async |member| {
-        let by = member.node.driver()?;
-        let view = view(&member, &by, name, deadline).await?;
-        let registries = registries_of(&member.locks, &by, view.claims(), deadline).await;
+    let reads = gather(quorum, deadline, async |member| {
+        let conn = member.node.driver_conn()?;
+        let view = read_view(&member, &conn, name, deadline).await?;
+        let registries = read_registries(&member.locks, &conn, view.claims(), deadline).await;
         Ok((view, registries.map_err(|error| error.into_error(&quorum.space))?))
     });
-    let (views, registries): (Vec<View>, Vec<Registries>) = seen.await?.into_iter().unzip();
-    Ok(merge(quorum, resource, &views, &merged(registries)))
+    let (views, registries): (Vec<View>, Vec<Registries>) = reads.await?.into_iter().unzip();
+    Ok(merge_views(quorum, resource, &views, &merge_registries(registries)))
 }
 
-pub(super) async fn all(quorum: &Arc<Quorum>, deadline: Instant) -> Result<Vec<Inspection>, Error> {
-    let patience = deadline.since(quorum.world.now());
+pub(super) async fn list_locks(
+    quorum: &Arc<Quorum>,
+    deadline: Instant,
+) -> Result<Vec<Inspection>, Error> {
+    let timeout = deadline.since(quorum.runtime.now());
     // No deadline: a registry can be large. If a server stalls while sending one, its read fails.
     let registries = gather(quorum, Instant::FAR, async |member| {
-        let by = member.node.for_looks().await?;
-        all_registries(&member.locks, &by, patience)
+        let conn = member.node.read_connection().await?;
+        read_all_registries(&member.locks, &conn, timeout)
             .await
             .map_err(|error| error.into_error(&quorum.space))
     });
-    let registries = &merged(registries.await?);
+    let registries = &merge_registries(registries.await?);
     let claims = registries.values().flat_map(|registry| registry.claims.values());
-    let resources: BTreeSet<ResourceName> = claims.map(|listed| listed.resource.clone()).collect();
+    let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
     let inspections = resources.into_iter().map(|resource| async {
-        let (name, deadline) = (&resource, quorum.world.now() + patience);
+        let (name, deadline) = (&resource, quorum.runtime.now() + timeout);
         let views = gather(quorum, deadline, async |member| {
-            let by = member.node.for_looks().await?;
-            view(&member, &by, name, deadline).await
+            let conn = member.node.read_connection().await?;
+            read_view(&member, &conn, name, deadline).await
         });
         let views = views.await?;
-        Ok::<_, Error>(merge(quorum, resource, &views, registries))
+        Ok::<_, Error>(merge_views(quorum, resource, &views, registries))
     });
-    let all: Vec<Inspection> = stream::iter(inspections).buffered(AT_ONCE).try_collect().await?;
-    let is_used = |shown: &Inspection| !shown.holders.is_empty() || !shown.waiters.is_empty();
-    Ok(all.into_iter().filter(is_used).collect())
+    let locks: Vec<Inspection> =
+        stream::iter(inspections).buffered(MAX_CONCURRENCY).try_collect().await?;
+    let is_used = |lock: &Inspection| !lock.holders.is_empty() || !lock.waiters.is_empty();
+    Ok(locks.into_iter().filter(is_used).collect())
 }
 
-async fn view(
+async fn read_view(
     member: &Member,
-    by: &Arc<Connection>,
+    conn: &Arc<Connection>,
     resource: &ResourceName,
     deadline: Instant,
 ) -> Result<View, Error> {
     let space = &member.locks.space;
     let keys = QuorumKeys::new(space, resource);
-    let lock = read_lock(&member.locks, by, space.keys(resource), deadline);
-    let gate = read_lock(&member.locks, by, keys.gate, deadline);
+    let lock = read_lock(&member.locks, conn, space.keys(resource), deadline);
+    let gate = read_lock(&member.locks, conn, keys.gate, deadline);
     let (lock, gate) = futures_util::future::join(lock, gate).await;
     lock.and_then(|lock| Ok(View { lock, gate: gate? })).map_err(|error| error.into_error(space))
 }
@@ -111,41 +115,41 @@ async fn gather<T, F>(
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let mut answers: FuturesUnordered<F> =
+    let mut pending: FuturesUnordered<F> =
         quorum.members.iter().map(|member| read(Arc::clone(member))).collect();
-    let (mut seen, mut errors) = (Vec::new(), Vec::new());
-    while let Some(Some(answer)) = quorum.world.until(deadline, answers.next()).await {
-        match answer {
-            Ok(answer) => seen.push(answer),
+    let (mut results, mut errors) = (Vec::new(), Vec::new());
+    while let Some(Some(reply)) = quorum.runtime.until(deadline, pending.next()).await {
+        match reply {
+            Ok(reply) => results.push(reply),
             Err(error) => errors.push(error),
         }
-        if seen.len() == quorum.majority() {
-            deadline = deadline.min(quorum.world.now() + GRACE);
+        if results.len() == quorum.majority() {
+            deadline = deadline.min(quorum.runtime.now() + STRAGGLER_TIMEOUT);
         }
     }
-    if seen.len() < quorum.majority() { Err(quorum.too_few(&errors)) } else { Ok(seen) }
+    if results.len() < quorum.majority() { Err(quorum.no_majority(&errors)) } else { Ok(results) }
 }
 
 /// Merges the registries of all servers. A detached claim is marked as such on a majority, so a
 /// mark on any server counts.
-fn merged(registries: Vec<Registries>) -> Registries {
+fn merge_registries(registries: Vec<Registries>) -> Registries {
     let mut merged = Registries::new();
     for (client, registry) in registries.into_iter().flatten() {
-        let known = merged.entry(client).or_default();
-        known.about = known.about.take().or(registry.about);
-        for (claim, listed) in registry.claims {
-            let known = known.claims.entry(claim).or_insert_with(|| listed.clone());
-            known.since_ms = known.since_ms.min(listed.since_ms);
-            known.token = known.token.max(listed.token);
-            if listed.state == HoldState::Detached {
-                known.state = HoldState::Detached;
+        let target = merged.entry(client).or_default();
+        target.info = target.info.take().or(registry.info);
+        for (claim, entry) in registry.claims {
+            let existing = target.claims.entry(claim).or_insert_with(|| entry.clone());
+            existing.since_ms = existing.since_ms.min(entry.since_ms);
+            existing.token = existing.token.max(entry.token);
+            if entry.state == HoldState::Detached {
+                existing.state = HoldState::Detached;
             }
         }
     }
     merged
 }
 
-fn merge(
+fn merge_views(
     quorum: &Quorum,
     resource: ResourceName,
     views: &[View],
@@ -154,23 +158,23 @@ fn merge(
     let now_us = views.first().map_or(0, |view| view.lock.now_us);
     let describe = |claim, lease_left| ClaimInfo {
         lease_left,
-        ..listed(registries, &resource, claim, now_us)
+        ..claim_info(registries, &resource, claim, now_us)
     };
-    let holder = holder(quorum, views).map(|(record, left)| {
-        match voted_for(&LockState { record: record.clone(), left }) {
+    let holder = find_holder(quorum, views).map(|(record, left)| {
+        match parse_vote(&LockState { record: record.clone(), left }) {
             Some(vote) => {
                 let info = describe(vote.claim, left);
-                let over = left.is_some_and(|left| left <= vote.lock_delay);
+                let expired = left.is_some_and(|left| left <= vote.lock_delay);
                 let state = match vote.state {
                     VoteState::Revoked => ClaimState::Revoked,
                     VoteState::Kept => ClaimState::Cooldown,
-                    VoteState::Live if over => ClaimState::Cooldown,
+                    VoteState::Live if expired => ClaimState::Cooldown,
                     VoteState::Live => info.state,
                 };
                 // A vote's ballot starts out as the token. The token is unknown once returning
                 // servers have voted again, or until the client has registered a new token.
                 let ballot = Token::new(0, vote.ballot);
-                let token = ballot.filter(|_| info.token.is_none_or(|noted| Some(noted) == ballot));
+                let token = ballot.filter(|_| info.token.is_none_or(|known| Some(known) == ballot));
                 ClaimInfo { state, token, ..info }
             }
             None => {
@@ -195,24 +199,24 @@ fn merge(
 }
 
 /// Returns the value that a majority of the servers may have, and its remaining lease there.
-fn holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<Duration>)> {
-    let unknown = quorum.members.len() - views.len();
+fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<Duration>)> {
+    let missing = quorum.members.len() - views.len();
     let mut records: BTreeMap<Option<ClaimId>, Vec<&LockState>> = BTreeMap::new();
     for state in
         views.iter().map(|view| &view.lock.holder).filter(|state| state.record != Record::Free)
     {
-        records.entry(voted_for(state).map(|vote| vote.claim)).or_default().push(state);
+        records.entry(parse_vote(state).map(|vote| vote.claim)).or_default().push(state);
     }
     let mut states = records
         .into_values()
         .max_by_key(Vec::len)
-        .filter(|states| states.len() + unknown >= quorum.majority())?;
+        .filter(|states| states.len() + missing >= quorum.majority())?;
     // Longest first. A lease that never expires is the longest.
     states.sort_by_key(|state| std::cmp::Reverse(state.left.unwrap_or(Duration::MAX)));
     let last = states[(quorum.majority() - 1).min(states.len() - 1)];
     // A revocation may not have reached all servers yet, and the token is the last round's.
     let record = states.iter().max_by_key(|state| {
-        voted_for(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
+        parse_vote(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
     })?;
     Some((&record.record, last.left))
 }

@@ -5,7 +5,7 @@ use crate::engines::redis::transport::config::Target;
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::Node;
-use crate::engines::redis::transport::script::{eval, only_reply};
+use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::error::Error;
 use crate::world::Unpoisoned;
 use leasehold_core::Instant;
@@ -18,67 +18,66 @@ pub(super) struct Member {
     pub(super) node: Arc<Node>,
     pub(super) locks: Arc<Locks>,
     /// Host and port, for errors and the quorum's list of names.
-    pub(super) place: String,
-    standing: Mutex<Result<Arc<Membership>, Error>>,
+    pub(super) addr: String,
+    membership: Mutex<Result<Arc<Membership>, Error>>,
 }
 
 impl Member {
     pub(super) fn new(node: Arc<Node>, locks: Arc<Locks>) -> Member {
-        let place = place_of(&node.target);
-        let standing =
-            Mutex::new(Err(Error::unavailable(format!("{place} did not answer in time"))));
-        Member { node, locks, place, standing }
+        let addr = addr_of(&node.target);
+        let membership =
+            Mutex::new(Err(Error::unavailable(format!("{addr} did not answer in time"))));
+        Member { node, locks, addr, membership }
     }
 
-    pub(super) fn set_standing(&self, standing: Result<Arc<Membership>, Error>) {
-        *self.standing.locked() = standing;
+    pub(super) fn set_membership(&self, membership: Result<Arc<Membership>, Error>) {
+        *self.membership.locked() = membership;
     }
 
     /// Returns the connection for a request that counts towards a majority, and the membership
     /// record under which the server votes. The error explains why it does not vote.
-    pub(super) fn voting(
-        &self,
-        awaited: bool,
-    ) -> Result<(Arc<Connection>, Arc<Membership>), Error> {
-        let by = self.node.connection(awaited).map_err(|error| self.named(error))?;
-        let membership = self.standing.locked().clone()?;
+    pub(super) fn voter(&self, awaited: bool) -> Result<(Arc<Connection>, Arc<Membership>), Error> {
+        let conn = self.node.connection(awaited).map_err(|error| self.with_addr(error))?;
+        let membership = self.membership.locked().clone()?;
         // No connection survives a restart, but the record may. So the record is valid only for the
         // run id for which it was written.
-        if by.run() != Some(&membership.run) {
-            return Err(Error::unavailable(format!("{} has restarted", self.place)));
+        if conn.run_id() != Some(&membership.run) {
+            return Err(Error::unavailable(format!("{} has restarted", self.addr)));
         }
-        Ok((by, membership))
+        Ok((conn, membership))
     }
 
     /// Prefixes the error with the server's address, unless it already contains it.
-    pub(super) fn named(&self, error: Error) -> Error {
+    pub(super) fn with_addr(&self, error: Error) -> Error {
         let text = error.to_string();
-        if text.contains(&self.place) {
+        if text.contains(&self.addr) {
             return error;
         }
-        let named = Error::new(error.kind(), format!("{}: {text}", self.place));
+        let named = Error::new(error.kind(), format!("{}: {text}", self.addr));
         if error.outcome_unknown() { named.maybe_done() } else { named }
     }
 }
 
-pub(super) fn place_of(target: &Target) -> String {
+pub(super) fn addr_of(target: &Target) -> String {
     format!("{:?}", target.address).replace(" (tls)", "")
 }
 
 /// Calls a script. The request is sent immediately, whether or not the future is polled.
-pub(super) fn ask(
+pub(super) fn eval_on(
     member: &Arc<Member>,
-    by: &Arc<Connection>,
+    conn: &Arc<Connection>,
     call: Call,
     deadline: Instant,
 ) -> impl Future<Output = Result<Reply, CommandError>> + Send + use<> {
-    let first = by.request(&[eval(&call, false)], deadline);
-    let (member, by) = (Arc::clone(member), Arc::clone(by));
+    let first = conn.request(&[eval_cmd(&call, false)], deadline);
+    let (member, conn) = (Arc::clone(member), Arc::clone(conn));
     async move {
-        match only_reply(first.await, call.script.name) {
+        match single_reply(first.await, call.script.name) {
             // The script was not cached, so the server did nothing. If the resent vote request is
             // too late, the server rejects it by its ballot.
-            Err(error) if error.says("NOSCRIPT") => member.locks.ask(&by, &call, deadline).await,
+            Err(error) if error.has_code("NOSCRIPT") => {
+                member.locks.eval(&conn, &call, deadline).await
+            }
             reply => reply,
         }
     }

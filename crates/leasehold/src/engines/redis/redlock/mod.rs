@@ -18,11 +18,11 @@ mod votes;
 
 pub use config::servers;
 
-use super::NewsInbox;
+use super::NodeEventInbox;
 use super::lock::locks::Locks;
 use super::lock::registry;
 use super::transport::config::{RedisOptions, Target};
-use super::transport::node::{CONNECT, News, Node};
+use super::transport::node::{IO_TIMEOUT, Node, NodeEvent};
 use super::transport::servers::Servers;
 use crate::engine::{
     Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reach, Reply,
@@ -47,7 +47,7 @@ use tokio::sync::Notify;
 
 const NAME: &str = "redlock";
 
-const GOODBYE: Duration = Duration::from_millis(300);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A client of several independent Redis servers.
 pub struct RedlockEngine {
@@ -58,25 +58,25 @@ pub struct RedlockEngine {
 struct Quorum {
     members: Vec<Arc<Member>>,
     space: Space,
-    world: World,
+    runtime: World,
     events: EventSender,
     max_ttl: Duration,
     ballots: Mutex<Ballots>,
     claims: Mutex<FxHashMap<ClaimId, QuorumClaim>>,
     /// Lock names that a `redis://` client uses on a server, with that server's index. These
     /// conflicts were discovered only after a grant.
-    misused: Mutex<FxHashMap<ResourceName, usize>>,
+    name_conflicts: Mutex<FxHashMap<ResourceName, usize>>,
     /// Notified when a server may have gained or lost its vote.
-    changed: Arc<Notify>,
+    members_changed: Arc<Notify>,
     /// True once the stored names include every server in the URL, so each belongs to the quorum.
-    all_fit: AtomicBool,
+    all_known: AtomicBool,
     closed: AtomicBool,
 }
 
 #[derive(Debug)]
 struct QuorumClaim {
     /// The latest request that was passed to the engine.
-    last: ReqNo,
+    latest: ReqNo,
     /// The largest ballot that the claim has used.
     ballot: Option<u64>,
     /// Until when servers may still have votes for the claim that were not withdrawn.
@@ -106,17 +106,17 @@ impl RedlockEngine {
         context: Context,
     ) -> Result<Arc<RedlockEngine>, Error> {
         let options = RedisOptions::with_credentials(credentials);
-        let config = Config::read_with(url, &options).map_err(|error| error.on(NAME))?;
+        let config = Config::parse_with(url, &options).map_err(|error| error.on(NAME))?;
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
         let quorum = &engine.quorum;
-        membership::until_ready(quorum).await.map_err(|error| error.on(NAME))?;
+        membership::connect_all(quorum).await.map_err(|error| error.on(NAME))?;
         if context.events.is_read_only() {
             return Ok(engine);
         }
-        quorum.world.spawn(membership::keep(Arc::downgrade(quorum)));
+        quorum.runtime.spawn(membership::maintain(Arc::downgrade(quorum)));
         for member in &quorum.members {
-            quorum.world.spawn(registry::keep(Arc::clone(&member.locks)));
+            quorum.runtime.spawn(registry::run_writer(Arc::clone(&member.locks)));
         }
         Ok(engine)
     }
@@ -124,8 +124,8 @@ impl RedlockEngine {
 
 impl fmt::Debug for RedlockEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let places: Vec<&String> = self.quorum.members.iter().map(|member| &member.place).collect();
-        f.debug_struct("RedlockEngine").field("servers", &places).finish_non_exhaustive()
+        let addrs: Vec<&String> = self.quorum.members.iter().map(|member| &member.addr).collect();
+        f.debug_struct("RedlockEngine").field("servers", &addrs).finish_non_exhaustive()
     }
 }
 
@@ -147,26 +147,26 @@ impl Engine for RedlockEngine {
     fn forget(&self, claim: ClaimId) {
         self.quorum.claims().remove(&claim);
         for member in &self.quorum.members {
-            if member.locks.claims().ended(claim) {
-                member.locks.registry.notify_one();
+            if member.locks.claims().remove(claim) {
+                member.locks.registry_wake.notify_one();
             }
         }
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
-        let (quorum, about) = (Arc::clone(&self.quorum), resource.clone());
+        let (quorum, name) = (Arc::clone(&self.quorum), resource.clone());
         Box::pin(async move {
-            inspect::one(&quorum, resource, deadline)
+            inspect::inspect_lock(&quorum, resource, deadline)
                 .await
-                .map_err(|error| error.on(NAME).about(&about))
+                .map_err(|error| error.on(NAME).about(&name))
         })
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
         let quorum = Arc::clone(&self.quorum);
-        Box::pin(
-            async move { inspect::all(&quorum, deadline).await.map_err(|error| error.on(NAME)) },
-        )
+        Box::pin(async move {
+            inspect::list_locks(&quorum, deadline).await.map_err(|error| error.on(NAME))
+        })
     }
 
     fn close(&self) -> Answer<()> {
@@ -176,11 +176,11 @@ impl Engine for RedlockEngine {
             .members
             .iter()
             .for_each(|member| member.locks.closing.store(true, Ordering::Release));
-        let closed = self.quorum.world.spawn_with_output(async move {
-            let goodbyes =
-                join_all(quorum.members.iter().map(|member| registry::say_goodbye(&member.locks)));
+        let closed = self.quorum.runtime.spawn_with_output(async move {
+            let cleanup =
+                join_all(quorum.members.iter().map(|member| registry::deregister(&member.locks)));
             // On a server that does not reply, this client's registry expires by itself.
-            let _ = quorum.world.until(quorum.world.now() + GOODBYE, goodbyes).await;
+            let _ = quorum.runtime.until(quorum.runtime.now() + DISCONNECT_TIMEOUT, cleanup).await;
             quorum.close();
         });
         Box::pin(async move {
@@ -192,18 +192,18 @@ impl Engine for RedlockEngine {
 
 impl Quorum {
     fn send(self: &Arc<Quorum>, request: Request) -> Option<Reply> {
-        if let Err(error) = self.check(&request) {
+        if let Err(error) = self.validate(&request) {
             return Some(request.refuse(error.on(NAME).about(&request.resource)));
         }
         match request.operation {
-            Operation::Claim(ask) => self.claim(request, ask),
+            Operation::Claim(options) => self.claim(request, options),
             Operation::Renew { detached, .. } => self.renew(request, detached),
             Operation::Release(mode) => self.release(request, mode),
         }
         None
     }
 
-    fn check(&self, request: &Request) -> Result<(), Error> {
+    fn validate(&self, request: &Request) -> Result<(), Error> {
         if self.is_closed() {
             return Err(Error::unavailable("the engine is closed"));
         }
@@ -212,8 +212,8 @@ impl Quorum {
             Operation::Renew { .. } => {}
             Operation::Claim(_) => {
                 // Report a conflict once, then try again: it may have been fixed.
-                let misused = self.misused.locked().remove(&request.resource);
-                misused.map_or(Ok(()), |at| Err(votes::in_use(&self.members[at].place)))?;
+                let conflict = self.name_conflicts.locked().remove(&request.resource);
+                conflict.map_or(Ok(()), |i| Err(votes::name_conflict(&self.members[i].addr)))?;
             }
         }
         if request.want != Want::ALL_OF_ONE && matches!(request.operation, Operation::Claim(_)) {
@@ -234,39 +234,39 @@ impl Quorum {
 
     /// Returns the deadline for follow-up work. The request itself may already be overdue, and an
     /// overdue request closes its connection.
-    fn patience(&self, request: &Request) -> Instant {
-        request.deadline.max(self.world.now() + CONNECT)
+    fn cleanup_deadline(&self, request: &Request) -> Instant {
+        request.deadline.max(self.runtime.now() + IO_TIMEOUT)
     }
 
     /// Spawns the work that handles a request's replies. If a task awaits the result, the work runs
     /// on the caller's runtime, with the connections that carry the request.
-    fn run(&self, awaited: bool, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_handler(&self, awaited: bool, work: impl Future<Output = ()> + Send + 'static) {
         if awaited && CallerRuntime::current().is_some() {
             World::spawn_beside(work)
         } else {
-            self.world.spawn(work)
+            self.runtime.spawn(work)
         }
     }
 
-    fn answer(&self, request: &Request, reply: Reply) {
+    fn reply(&self, request: &Request, reply: Reply) {
         let reply = map_error(reply, |error| error.on(NAME).about(&request.resource));
         self.events.send(request.reply_event(reply));
     }
 
-    fn server_failed(&self, request: &Request, at: usize) {
-        self.events.send(Event::ServerFailed(request.claim, Arc::from(&*self.members[at].place)));
+    fn report_failure(&self, request: &Request, i: usize) {
+        self.events.send(Event::ServerFailed(request.claim, Arc::from(&*self.members[i].addr)));
     }
 
     /// Shows the claim in the registry of each server.
-    fn list_as(&self, request: &Request, state: HoldState, token: Option<Token>) {
+    fn register(&self, request: &Request, state: HoldState, token: Option<Token>) {
         // Hold the mutex, so that a finished claim is not registered again.
         let claims = self.claims();
         if !claims.contains_key(&request.claim) {
             return;
         }
         for member in &self.members {
-            if member.locks.claims().lists(request, state, token, self.world.now()) {
-                member.locks.registry.notify_one();
+            if member.locks.claims().register(request, state, token, self.runtime.now()) {
+                member.locks.registry_wake.notify_one();
             }
         }
     }
@@ -275,27 +275,28 @@ impl Quorum {
         let Config { targets, max_ttl, .. } = config;
         let space = targets[0].space.clone();
         Arc::new_cyclic(|quorum: &Weak<Quorum>| {
-            let member = |target: Target| {
+            let new_member = |target: Target| {
                 let quorum = quorum.clone();
-                let listener =
-                    move |news: &News| quorum.upgrade().is_some_and(|quorum| quorum.hear(news));
-                let (inbox, space) = (NewsInbox::default(), target.space.clone());
+                let listener = move |event: &NodeEvent| {
+                    quorum.upgrade().is_some_and(|quorum| quorum.handle_event(event))
+                };
+                let (inbox, space) = (NodeEventInbox::default(), target.space.clone());
                 let target = Target { read_only: context.events.is_read_only(), ..target };
-                let node = Node::new(target, inbox.client_end(&space, context, listener));
+                let node = Node::new(target, inbox.client_context(&space, context, listener));
                 let servers = Servers::One(Arc::clone(&node));
                 Arc::new(Member::new(node, Locks::new(space, servers, context.clone(), &inbox)))
             };
             Quorum {
-                members: targets.into_iter().map(member).collect(),
+                members: targets.into_iter().map(new_member).collect(),
                 space,
-                world: context.world.clone(),
+                runtime: context.world.clone(),
                 events: context.events.clone(),
                 max_ttl,
                 ballots: Mutex::default(),
                 claims: Mutex::default(),
-                misused: Mutex::default(),
-                changed: Arc::default(),
-                all_fit: AtomicBool::new(false),
+                name_conflicts: Mutex::default(),
+                members_changed: Arc::default(),
+                all_known: AtomicBool::new(false),
                 closed: AtomicBool::new(false),
             }
         })
@@ -310,7 +311,7 @@ impl Quorum {
     }
 
     /// Returns the error for a request that no majority served, naming each server that failed.
-    fn too_few(&self, errors: &[Error]) -> Error {
+    fn no_majority(&self, errors: &[Error]) -> Error {
         let texts: Vec<String> = errors.iter().map(Error::to_string).collect();
         let message = format!(
             "{} of {} servers must agree, but {}",
@@ -318,19 +319,19 @@ impl Quorum {
             self.members.len(),
             texts.join("; ")
         );
-        let same = |error: &&Error| {
+        let is_common = |error: &&Error| {
             errors.iter().filter(|other| other.kind() == error.kind()).count() >= self.majority()
         };
         let error = Error::new(
-            errors.iter().find(same).map_or(ErrorKind::Unavailable, Error::kind),
+            errors.iter().find(is_common).map_or(ErrorKind::Unavailable, Error::kind),
             message,
         );
         if errors.iter().any(Error::outcome_unknown) { error.maybe_done() } else { error }
     }
 
     /// Records contention, so that this client's claims queue at the gate for a while.
-    fn met_others(&self, resource: &ResourceName) {
-        self.members[0].locks.claims().met(resource, true, self.world.now());
+    fn mark_contended(&self, resource: &ResourceName) {
+        self.members[0].locks.claims().set_contended(resource, true, self.runtime.now());
     }
 
     fn is_closed(&self) -> bool {
@@ -340,6 +341,6 @@ impl Quorum {
     fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.members.iter().for_each(|member| member.locks.close());
-        self.changed.notify_one();
+        self.members_changed.notify_one();
     }
 }

@@ -1,7 +1,7 @@
 //! One round of voting: a vote request to each server, and the outcome.
 
 use super::Quorum;
-use super::member::ask;
+use super::member::eval_on;
 use crate::engine::{Event, Request};
 use crate::error::Error;
 use crate::world::Unpoisoned;
@@ -16,67 +16,67 @@ use std::time::Duration;
 
 type PendingVote = Pin<Box<dyn Future<Output = (usize, Result<VoteReply, Error>)> + Send>>;
 
-pub(super) struct Votes {
+pub(super) struct VoteRound {
     pub(super) ballot: u64,
     /// How many spare tokens follow the ballot.
     pub(super) spare: u32,
     round: Round,
-    answers: FuturesUnordered<PendingVote>,
+    replies: FuturesUnordered<PendingVote>,
     errors: Vec<Error>,
     /// The servers that vote for another claim. Any other may have a vote from this round or an
     /// earlier one.
-    others: Vec<usize>,
+    opposed: Vec<usize>,
 }
 
-pub(super) enum Unusable {
+pub(super) enum RoundError {
     /// The claim was already released or revoked.
     Stale,
-    Error(Error),
+    NameConflict(Error),
 }
 
 impl Quorum {
     /// Sends a vote request to each server, while holding the mutex that any later request of the
     /// claim takes before it is sent. Returns `None` if there already was a later request: a claim
     /// sent after its own release would hold the lock without an owner.
-    pub(super) fn vote(&self, request: &Request, spare: u32) -> Option<Votes> {
+    pub(super) fn request_votes(&self, request: &Request, spare: u32) -> Option<VoteRound> {
         let keys = QuorumKeys::new(&self.space, &request.resource);
         let mut claims = self.claims();
-        let open = claims.get_mut(&request.claim).filter(|open| open.last == request.number)?;
-        let now = self.world.now();
+        let open = claims.get_mut(&request.claim).filter(|open| open.latest == request.number)?;
+        let now = self.runtime.now();
         // Read the memberships first, since the ballot must be larger than those in their records.
-        let voting: Vec<_> =
-            self.members.iter().map(|member| member.voting(request.awaited)).collect();
+        let voters: Vec<_> =
+            self.members.iter().map(|member| member.voter(request.awaited)).collect();
         let ballot = self.ballots.locked().draw(now, 1 + spare);
         (open.ballot, open.may_hold_until) = (Some(ballot), now + request.terms.ttl);
-        let answers = self.members.iter().zip(voting).enumerate().map(|(at, (member, voting))| {
+        let replies = self.members.iter().zip(voters).enumerate().map(|(i, (member, voter))| {
             let member = Arc::clone(member);
-            let asked = voting.map(|(by, membership)| {
-                let request_vote =
+            let sent = voter.map(|(conn, membership)| {
+                let vote_request =
                     VoteRequest { claim: request.claim, terms: request.terms, ballot, spare };
-                let call = vote(&keys, request_vote, &membership);
-                ask(&member, &by, call, request.deadline)
+                let call = vote(&keys, vote_request, &membership);
+                eval_on(&member, &conn, call, request.deadline)
             });
-            let answer = async move {
-                let reply = asked?.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
-                reply.map_err(|error| member.named(error.into_error(&member.locks.space)))
+            let result = async move {
+                let reply = sent?.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
+                reply.map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
             };
-            Box::pin(async move { (at, answer.await) }) as PendingVote
+            Box::pin(async move { (i, result.await) }) as PendingVote
         });
-        let (round, answers) = (Round::new(request.claim, self.members.len()), answers.collect());
-        Some(Votes { ballot, spare, round, answers, errors: Vec::new(), others: Vec::new() })
+        let (round, replies) = (Round::new(request.claim, self.members.len()), replies.collect());
+        Some(VoteRound { ballot, spare, round, replies, errors: Vec::new(), opposed: Vec::new() })
     }
 
     /// Requests one server's vote for a claim that a majority of the others has just renewed. This
     /// is safe: the vote counts only from the next renewal on. It has a new ballot, so the release,
     /// which names the largest ballot, withdraws it even while it is still in flight.
-    pub(super) async fn vote_again(&self, request: &Request, at: usize) {
-        let member = &self.members[at];
-        let Ok((by, membership)) = member.voting(false) else { return };
-        let asked = {
+    pub(super) async fn regain_vote(&self, request: &Request, i: usize) {
+        let member = &self.members[i];
+        let Ok((conn, membership)) = member.voter(false) else { return };
+        let sent = {
             let mut claims = self.claims();
-            let ballot = self.ballots.locked().draw(self.world.now(), 1);
+            let ballot = self.ballots.locked().draw(self.runtime.now(), 1);
             match claims.get_mut(&request.claim) {
-                Some(open) if open.last == request.number => open.ballot = Some(ballot),
+                Some(open) if open.latest == request.number => open.ballot = Some(ballot),
                 // A detached hold is renewed by other clients.
                 None if request.claim.client() != member.locks.client => {}
                 _ => return,
@@ -85,61 +85,63 @@ impl Quorum {
             let vote_request =
                 VoteRequest { claim: request.claim, terms: request.terms, ballot, spare: 0 };
             let call = vote(&keys, vote_request, &membership);
-            ask(member, &by, call, self.patience(request))
+            eval_on(member, &conn, call, self.cleanup_deadline(request))
         };
-        let reply = asked.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
+        let reply = sent.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
         if let Ok(VoteReply::TooLow(largest)) = reply {
-            self.ballots.locked().saw(self.world.now(), largest);
+            self.ballots.locked().saw(self.runtime.now(), largest);
         }
     }
 }
 
-impl Votes {
+impl VoteRound {
     /// Waits for the outcome. If it is `Missing`, [`VoteRound::error`] gives the reason.
     pub(super) async fn outcome(
         &mut self,
         quorum: &Quorum,
         request: &Request,
-    ) -> Result<RoundOutcome, Unusable> {
+    ) -> Result<RoundOutcome, RoundError> {
         loop {
             if let Some(outcome) = self.round.outcome() {
                 return Ok(outcome);
             }
-            let Some((at, reply)) = self.answers.next().await else {
+            let Some((i, reply)) = self.replies.next().await else {
                 return Ok(RoundOutcome::Missing);
             };
-            let vote = self.count((quorum, request), at, reply)?;
+            let vote = self.record_reply((quorum, request), i, reply)?;
             self.round.add(vote);
         }
     }
 
-    fn count(
+    fn record_reply(
         &mut self,
         (quorum, request): (&Quorum, &Request),
-        at: usize,
+        i: usize,
         reply: Result<VoteReply, Error>,
-    ) -> Result<Vote, Unusable> {
-        let place = &quorum.members[at].place;
+    ) -> Result<Vote, RoundError> {
+        let addr = &quorum.members[i].addr;
         Ok(match reply {
             Ok(VoteReply::Vote(vote)) => {
                 if matches!(vote, Vote::Held(_)) {
-                    self.others.push(at);
+                    self.opposed.push(i);
                 }
                 vote
             }
             Ok(VoteReply::TooLow(largest)) => {
-                quorum.ballots.locked().saw(quorum.world.now(), largest);
+                quorum.ballots.locked().saw(quorum.runtime.now(), largest);
                 Vote::TooLow
             }
-            Ok(VoteReply::Stale) => return Err(Unusable::Stale),
-            Ok(VoteReply::SingleServer) => return Err(Unusable::Error(in_use(place))),
+            Ok(VoteReply::Stale) => return Err(RoundError::Stale),
+            Ok(VoteReply::SingleServer) => {
+                return Err(RoundError::NameConflict(name_conflict(addr)));
+            }
             Ok(VoteReply::NoMember) => {
-                quorum.changed.notify_one();
-                self.errors.push(Error::unavailable(format!("{place} has lost its data")));
+                quorum.members_changed.notify_one();
+                self.errors.push(Error::unavailable(format!("{addr} has lost its data")));
                 Vote::Missing
             }
             Err(error) => {
-                quorum.server_failed(request, at);
+                quorum.report_failure(request, i);
                 self.errors.push(error);
                 Vote::Missing
             }
@@ -148,10 +150,11 @@ impl Votes {
 
     /// Reads the replies that arrive after the grant. If one reports that a `redis://` client uses
     /// the name, the lock is lost, and the next claim fails.
-    pub(super) async fn rest(mut self, quorum: &Quorum, request: &Request) {
-        while let Some((at, reply)) = self.answers.next().await {
-            if let Err(Unusable::Error(_)) = self.count((quorum, request), at, reply) {
-                quorum.misused.locked().insert(request.resource.clone(), at);
+    pub(super) async fn drain(mut self, quorum: &Quorum, request: &Request) {
+        while let Some((i, reply)) = self.replies.next().await {
+            if let Err(RoundError::NameConflict(_)) = self.record_reply((quorum, request), i, reply)
+            {
+                quorum.name_conflicts.locked().insert(request.resource.clone(), i);
                 quorum.events.send(Event::Revoked(request.claim));
             }
         }
@@ -159,15 +162,15 @@ impl Votes {
 
     /// Explains why too few servers voted. The outcome is unknown, since some may have.
     pub(super) fn error(&self, quorum: &Quorum) -> Error {
-        quorum.too_few(&self.errors).maybe_done()
+        quorum.no_majority(&self.errors).maybe_done()
     }
 
     /// Withdraws this round's votes, including those still in flight.
-    pub(super) fn take_back(&self, quorum: &Quorum, request: &Request) {
+    pub(super) fn withdraw(&self, quorum: &Quorum, request: &Request) {
         if let Some(open) =
             quorum.claims().get_mut(&request.claim).filter(|open| open.ballot == Some(self.ballot))
         {
-            open.may_hold_until = quorum.world.now();
+            open.may_hold_until = quorum.runtime.now();
         }
         let keys = QuorumKeys::new(&quorum.space, &request.resource);
         let call = quorum_release(
@@ -176,19 +179,18 @@ impl Votes {
             Some(self.ballot),
             ReleaseMode::Own { keep: Duration::ZERO },
         );
-        let may_vote =
-            quorum.members.iter().enumerate().filter(|(at, _)| !self.others.contains(at));
+        let may_vote = quorum.members.iter().enumerate().filter(|(i, _)| !self.opposed.contains(i));
         for (_, member) in may_vote {
-            let Ok(by) = member.node.connection(request.awaited) else { continue };
-            let asked = ask(member, &by, call.clone(), quorum.patience(request));
+            let Ok(conn) = member.node.connection(request.awaited) else { continue };
+            let sent = eval_on(member, &conn, call.clone(), quorum.cleanup_deadline(request));
             // Poll the reply, since the script may have to be resent with its source.
-            quorum.world.spawn(async move { drop(asked.await) });
+            quorum.runtime.spawn(async move { drop(sent.await) });
         }
     }
 }
 
-pub(super) fn in_use(place: &str) -> Error {
+pub(super) fn name_conflict(addr: &str) -> Error {
     Error::config(format!(
-        "this name is in use by a client of redis:// on {place}: use each name with either redis:// or redlock://"
+        "this name is in use by a client of redis:// on {addr}: use each name with either redis:// or redlock://"
     ))
 }

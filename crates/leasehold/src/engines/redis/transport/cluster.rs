@@ -6,8 +6,8 @@ use super::config::{Address, Hosts, RedisOptions, Target};
 use super::connection::{Connection, DeadlineWatch};
 use super::errors::CommandError;
 use super::handshake;
-use super::node::{CONNECT, ClientEnd, Node};
-use super::script::replies;
+use super::node::{ClientContext, IO_TIMEOUT, Node};
+use super::script::to_replies;
 use super::slots::SlotOwners;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
@@ -28,25 +28,25 @@ use std::time::Duration;
 const DEGRADED_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-const LEAST_PAUSE: Duration = Duration::from_millis(100);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How many `MOVED` redirects a request follows without a delay.
-const MOST_MOVES: u32 = 5;
+const MAX_FAST_REDIRECTS: u32 = 5;
 
 /// The first delay while a slot migrates. It doubles with each retry.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) struct Cluster {
     /// The nodes that the URL names.
     seeds: Vec<Target>,
-    client: ClientEnd,
+    client: ClientContext,
     /// The slot of the keys that all locks share.
-    shared: u16,
-    map: Mutex<Map>,
+    main_slot: u16,
+    map: Mutex<SlotMap>,
     closed: AtomicBool,
 }
 
-struct Map {
+struct SlotMap {
     /// By host and port.
     nodes: FxHashMap<String, Arc<Node>>,
     owners: SlotOwners<Arc<Node>>,
@@ -58,37 +58,37 @@ pub(crate) enum Redirect {
     /// The slot has moved to this address, which is empty if the old node does not report it.
     Moved(u16, String),
     /// The slot is migrating to this address. Its keys may be on either node.
-    Moving(String),
+    Migrating(String),
 }
 
-pub(crate) struct Refused<'a> {
-    pub(crate) by: &'a Arc<Connection>,
+pub(crate) struct Redirected<'a> {
+    pub(crate) conn: &'a Arc<Connection>,
     /// How many times it was redirected before.
-    pub(crate) before: u32,
+    pub(crate) redirects: u32,
     /// True for a renewal, the only request that follows a migrating slot. Any other could create
     /// keys there that still exist on the old node: a second queue, and a second token counter.
-    pub(crate) may_ask: bool,
+    pub(crate) follows_ask: bool,
     pub(crate) deadline: Instant,
 }
 
-pub(crate) struct Next {
-    pub(crate) by: Arc<Connection>,
+pub(crate) struct NextHop {
+    pub(crate) conn: Arc<Connection>,
     /// True if the request needs `ASKING`, because the node does not own the slot yet.
     pub(crate) asking: bool,
 }
 
 impl Redirect {
-    pub(crate) fn of(error: &CommandError) -> Option<Redirect> {
-        let CommandError::Refused { code, detail, .. } = error else { return None };
+    pub(crate) fn from_error(error: &CommandError) -> Option<Redirect> {
+        let CommandError::Rejected { code, detail, .. } = error else { return None };
         // A Cluster that prefers host names reports a node without one as `?`.
-        let place = || {
-            let (_, place) = detail.split_once(' ')?;
-            Some(if place.starts_with("?:") { String::new() } else { place.trim().to_owned() })
+        let addr = || {
+            let (_, addr) = detail.split_once(' ')?;
+            Some(if addr.starts_with("?:") { String::new() } else { addr.trim().to_owned() })
         };
         match code.as_str() {
-            "MOVED" => Some(Redirect::Moved(detail.split(' ').next()?.parse().ok()?, place()?)),
-            "ASK" => Some(Redirect::Moving(place()?)),
-            "TRYAGAIN" => Some(Redirect::Moving(String::new())),
+            "MOVED" => Some(Redirect::Moved(detail.split(' ').next()?.parse().ok()?, addr()?)),
+            "ASK" => Some(Redirect::Migrating(addr()?)),
+            "TRYAGAIN" => Some(Redirect::Migrating(String::new())),
             _ => None,
         }
     }
@@ -97,8 +97,8 @@ impl Redirect {
 impl Cluster {
     /// Parses `redis+cluster://[user:password@]host[:port],host[:port],…[?prefix=…]`, or
     /// `rediss+cluster://` for TLS. Errors never contain a password.
-    pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Vec<Target>, Error> {
-        let hosts = Hosts::read(url, "rediss+cluster")?;
+    pub(crate) fn parse_url(url: &str, options: &RedisOptions) -> Result<Vec<Target>, Error> {
+        let hosts = Hosts::parse(url, "rediss+cluster")?;
         if !matches!(hosts.path, "" | "/" | "/0") {
             return Err(Error::config(
                 "a cluster has no databases: remove the path after the hosts",
@@ -108,8 +108,8 @@ impl Cluster {
             return Err(Error::config("the URL has an empty host between its commas"));
         }
         let target = |host: &&str| {
-            let target = Target::read(&hosts.url_of(host, ""), options)?;
-            if matches!(target.address, Address::Given(_)) {
+            let target = Target::parse(&hosts.server_url(host, ""), options)?;
+            if matches!(target.address, Address::Custom(_)) {
                 return Err(Error::config(
                     "existing connections only work with a single server, not with a cluster",
                 ));
@@ -119,45 +119,45 @@ impl Cluster {
         hosts.names.iter().map(target).collect()
     }
 
-    pub(crate) fn new(seeds: Vec<Target>, client: ClientEnd) -> Arc<Cluster> {
-        let shared = slot(&seeds[0].space.clients());
-        let map = Mutex::new(Map { nodes: FxHashMap::default(), owners: SlotOwners::new() });
-        Arc::new(Cluster { seeds, client, shared, map, closed: AtomicBool::new(false) })
+    pub(crate) fn new(seeds: Vec<Target>, client: ClientContext) -> Arc<Cluster> {
+        let main_slot = slot(&seeds[0].space.clients());
+        let map = Mutex::new(SlotMap { nodes: FxHashMap::default(), owners: SlotOwners::new() });
+        Arc::new(Cluster { seeds, client, main_slot, map, closed: AtomicBool::new(false) })
     }
 
     /// Discovers the nodes, connects to them, and follows later changes in the background. Fails if
     /// no seed reports the slots, or if none of their owners can be connected.
     pub(crate) async fn connect(self: &Arc<Cluster>) -> Result<(), Error> {
-        let (cluster, world) = (Arc::clone(self), self.client.world.clone());
-        let (told, connected) = tokio::sync::oneshot::channel();
-        world.spawn(async move {
+        let (cluster, runtime) = (Arc::clone(self), self.client.runtime.clone());
+        let (sender, connected) = tokio::sync::oneshot::channel();
+        runtime.spawn(async move {
             // The caller may have dropped its future.
-            let _ = told.send(cluster.find_nodes().await);
+            let _ = sender.send(cluster.discover_nodes().await);
             let weak = Arc::downgrade(&cluster);
             drop(cluster);
-            keep(weak).await;
+            refresh_slots(weak).await;
         });
         connected.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
     }
 
-    async fn find_nodes(&self) -> Result<(), Error> {
-        let connecting = self.apply(self.read_slots().await?);
+    async fn discover_nodes(&self) -> Result<(), Error> {
+        let connecting = self.apply_slots(self.read_slots().await?);
         let connected = join_all(connecting.iter().map(Node::keep_connected)).await;
         // A dead node affects only its own locks.
         let failed = connected.iter().filter(|connected| connected.is_err()).count();
         match connected.into_iter().find(Result::is_err) {
             Some(Err(error)) if failed == connecting.len() => {
-                Err(self.unreached(error, &connecting))
+                Err(self.unreachable_error(error, &connecting))
             }
             _ => Ok(()),
         }
     }
 
     /// Returns the error for when a seed has named the slot owners, but none of them is reachable.
-    fn unreached(&self, error: Error, nodes: &[Arc<Node>]) -> Error {
-        let place = |target: &Target| format!("{:?}", target.address);
+    fn unreachable_error(&self, error: Error, nodes: &[Arc<Node>]) -> Error {
+        let addr_of = |target: &Target| format!("{:?}", target.address);
         let is_in_url =
-            |node: &Arc<Node>| self.seeds.iter().any(|seed| place(seed) == place(&node.target));
+            |node: &Arc<Node>| self.seeds.iter().any(|seed| addr_of(seed) == addr_of(&node.target));
         if error.kind() != ErrorKind::Unavailable || nodes.iter().any(is_in_url) {
             return error;
         }
@@ -168,7 +168,7 @@ impl Cluster {
 
     /// Returns the node that owns a slot. `None` selects the slot of the keys that all locks share.
     pub(crate) fn owner(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
-        let slot = slot.unwrap_or(self.shared);
+        let slot = slot.unwrap_or(self.main_slot);
         self.map.locked().owners.get(slot).cloned().ok_or_else(|| {
             Error::unavailable(format!(
                 "no node of the cluster has slot {slot}: redis-cli --cluster check shows its state"
@@ -187,7 +187,7 @@ impl Cluster {
     }
 
     pub(crate) fn missing_slots(&self) -> usize {
-        self.map.locked().owners.missing()
+        self.map.locked().owners.count_unowned()
     }
 
     pub(crate) fn close(&self) {
@@ -195,61 +195,65 @@ impl Cluster {
         // Closing runs callbacks, which may lock the map.
         let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
         nodes.iter().for_each(|node| node.close());
-        self.client.outdated.notify_one();
+        self.client.topology_stale.notify_one();
     }
 
     /// Waits until a redirected request can be resent, and returns where. Returns `None` if that is
     /// not possible before its deadline.
-    pub(crate) async fn follow(&self, redirect: &Redirect, refused: Refused<'_>) -> Option<Next> {
-        let Refused { by, before: tries, may_ask, deadline } = refused;
-        let world = &self.client.world;
-        let (place, asking) = match redirect {
-            Redirect::Moved(slot, place) => {
-                if tries >= MOST_MOVES {
-                    world.sleep(PAUSE * 4).await;
+    pub(crate) async fn follow(
+        &self,
+        redirect: &Redirect,
+        request: Redirected<'_>,
+    ) -> Option<NextHop> {
+        let Redirected { conn, redirects, follows_ask, deadline } = request;
+        let runtime = &self.client.runtime;
+        let (addr, asking) = match redirect {
+            Redirect::Moved(slot, addr) => {
+                if redirects >= MAX_FAST_REDIRECTS {
+                    runtime.sleep(RETRY_DELAY * 4).await;
                 }
-                self.moved(*slot, place);
-                (place, false)
+                self.on_moved(*slot, addr);
+                (addr, false)
             }
-            Redirect::Moving(place) if may_ask && !place.is_empty() => (place, true),
+            Redirect::Migrating(addr) if follows_ask && !addr.is_empty() => (addr, true),
             _ => {
-                world.sleep(PAUSE * 2u32.pow(tries.min(6))).await;
-                return Some(Next { by: Arc::clone(by), asking: false })
-                    .filter(|_| world.now() < deadline);
+                runtime.sleep(RETRY_DELAY * 2u32.pow(redirects.min(6))).await;
+                return Some(NextHop { conn: Arc::clone(conn), asking: false })
+                    .filter(|_| runtime.now() < deadline);
             }
         };
         // A newly discovered node is not connected yet.
-        while world.now() < deadline {
+        while runtime.now() < deadline {
             let node = match redirect {
                 // The slots are being read again.
-                Redirect::Moved(slot, _) if place.is_empty() => self.owner(Some(*slot)).ok()?,
-                _ => self.node(place)?,
+                Redirect::Moved(slot, _) if addr.is_empty() => self.owner(Some(*slot)).ok()?,
+                _ => self.node(addr)?,
             };
-            if let Ok(by) = node.driver() {
-                return Some(Next { by, asking });
+            if let Ok(conn) = node.driver_conn() {
+                return Some(NextHop { conn, asking });
             }
-            world.sleep(PAUSE).await;
+            runtime.sleep(RETRY_DELAY).await;
         }
         None
     }
 
     /// Records a slot's new owner, and has the other slots reread in the background.
-    fn moved(&self, slot: u16, place: &str) {
-        if let Some(node) = self.node(place) {
+    fn on_moved(&self, slot: u16, addr: &str) {
+        if let Some(node) = self.node(addr) {
             self.map.locked().owners.assign((slot, slot), node);
         }
-        self.client.outdated.notify_one();
+        self.client.topology_stale.notify_one();
     }
 
     /// Returns the node at `host:port`, and starts to connect if it is new.
-    fn node(&self, place: &str) -> Option<Arc<Node>> {
-        let (host, port) = place.rsplit_once(':')?;
+    fn node(&self, addr: &str) -> Option<Arc<Node>> {
+        let (host, port) = addr.rsplit_once(':')?;
         let host = if host.is_empty() { self.seeds[0].address.host()? } else { host };
         let (node, is_new) =
-            self.node_at(&mut self.map.locked(), host.to_owned(), port.parse().ok()?);
+            self.add_node(&mut self.map.locked(), host.to_owned(), port.parse().ok()?);
         if is_new {
             let connecting = Arc::clone(&node);
-            self.client.world.spawn(async move {
+            self.client.runtime.spawn(async move {
                 // It keeps retrying after an error.
                 let _ = connecting.keep_connected().await;
             });
@@ -258,70 +262,71 @@ impl Cluster {
     }
 
     /// Adds the node unless it is known. Also returns whether it is new.
-    fn node_at(&self, map: &mut Map, host: String, port: u16) -> (Arc<Node>, bool) {
-        let place = format!("{host}:{port}");
-        if let Some(node) = map.nodes.get(&place) {
+    fn add_node(&self, map: &mut SlotMap, host: String, port: u16) -> (Arc<Node>, bool) {
+        let addr = format!("{host}:{port}");
+        if let Some(node) = map.nodes.get(&addr) {
             return (Arc::clone(node), false);
         }
         let seed = &self.seeds[0];
-        let target = Target { address: seed.address.beside(host, port), ..seed.clone() };
+        let target = Target { address: seed.address.with_host(host, port), ..seed.clone() };
         let node = Node::new(target, self.client.clone());
-        map.nodes.insert(place, Arc::clone(&node));
+        map.nodes.insert(addr, Arc::clone(&node));
         (node, true)
     }
 
     /// Replaces the slot map with one that a node reported. Returns the new nodes.
-    fn apply(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
-        let (mut new, mut map) = (Vec::new(), self.map.locked());
+    fn apply_slots(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
+        let (mut added, mut map) = (Vec::new(), self.map.locked());
         let mut owners = SlotOwners::new();
         for SlotRange { slots, host, port } in ranges {
-            let (node, is_new) = self.node_at(&mut map, host.unwrap_or_default(), port);
+            let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
             owners.assign(slots, Arc::clone(&node));
-            new.extend(is_new.then_some(node));
+            added.extend(is_new.then_some(node));
         }
-        let still = |node: &Arc<Node>| owners.iter().any(|owner| Arc::ptr_eq(owner, node));
-        let gone: Vec<Arc<Node>> =
-            map.nodes.extract_if(|_, node| !still(node)).map(|(_, node)| node).collect();
+        let owns_slots = |node: &Arc<Node>| owners.iter().any(|owner| Arc::ptr_eq(owner, node));
+        let removed: Vec<Arc<Node>> =
+            map.nodes.extract_if(|_, node| !owns_slots(node)).map(|(_, node)| node).collect();
         map.owners = owners;
         drop(map);
         // Closing fails their pending requests, whose callbacks lock the map.
-        gone.iter().for_each(|node| node.close());
-        new
+        removed.iter().for_each(|node| node.close());
+        added
     }
 
     /// Queries all nodes concurrently. The first that is not cut off from the others wins.
     async fn read_slots(&self) -> Result<Vec<SlotRange>, Error> {
         let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
-        let known = nodes.iter().filter_map(|node| Some((node.driver().ok()?, &node.target)));
-        let asks = known.map(|(by, target)| async move {
-            read_slots_of(&self.client.world, &by, target).await
+        let known = nodes.iter().filter_map(|node| Some((node.driver_conn().ok()?, &node.target)));
+        let queries = known.map(|(conn, target)| async move {
+            query_node(&self.client.runtime, &conn, target).await
         });
-        match first_good(asks.collect()).await {
+        match first_up(queries.collect()).await {
             Ok(ranges) => Ok(ranges),
-            Err(_) => first_good(self.seeds.iter().map(|seed| self.ask_seed(seed)).collect()).await,
+            Err(_) => first_up(self.seeds.iter().map(|seed| self.query_seed(seed)).collect()).await,
         }
     }
 
-    async fn ask_seed(&self, seed: &Target) -> Result<Slots, Error> {
-        let world = &self.client.world;
-        let deadline = world.now() + dial::MAX_CONNECT_DURATION;
-        let asked = async {
-            let watch = DeadlineWatch::new(world.clone());
-            let (by, _) = handshake::open(seed, &watch, None, deadline).await?;
-            read_slots_of(world, &by, seed).await
+    async fn query_seed(&self, seed: &Target) -> Result<SlotReport, Error> {
+        let runtime = &self.client.runtime;
+        let deadline = runtime.now() + dial::MAX_CONNECT_DURATION;
+        let query = async {
+            let watch = DeadlineWatch::new(runtime.clone());
+            let (conn, _) = handshake::open(seed, &watch, None, deadline).await?;
+            query_node(runtime, &conn, seed).await
         };
-        let late = || Err(Error::unavailable(format!("{:?} did not answer in time", seed.address)));
-        dial::with_stall_timeout(world, CONNECT, asked).await.unwrap_or_else(late)
+        let timed_out =
+            || Err(Error::unavailable(format!("{:?} did not answer in time", seed.address)));
+        dial::with_stall_timeout(runtime, IO_TIMEOUT, query).await.unwrap_or_else(timed_out)
     }
 
-    pub(crate) fn may_have_changed(&self) {
-        self.client.outdated.notify_one();
+    pub(crate) fn request_refresh(&self) {
+        self.client.topology_stale.notify_one();
     }
 
     /// True if a node is unreachable, so that a replica may take over, or a slot has no owner.
-    fn is_incomplete(&self) -> bool {
+    fn is_degraded(&self) -> bool {
         let map = self.map.locked();
-        map.nodes.values().any(|node| node.driver().is_err()) || map.owners.missing() > 0
+        map.nodes.values().any(|node| node.driver_conn().is_err()) || map.owners.count_unowned() > 0
     }
 }
 
@@ -338,39 +343,44 @@ impl fmt::Debug for Cluster {
     }
 }
 
-struct Slots {
+struct SlotReport {
     ranges: Vec<SlotRange>,
     /// False if the node believes that the Cluster is down. It may be cut off from the others.
     is_up: bool,
 }
 
 /// Returns the first report from a node that is up, or else any report.
-async fn first_good(
-    mut asks: FuturesUnordered<impl Future<Output = Result<Slots, Error>>>,
+async fn first_up(
+    mut queries: FuturesUnordered<impl Future<Output = Result<SlotReport, Error>>>,
 ) -> Result<Vec<SlotRange>, Error> {
-    let (mut errors, mut doubtful) = (Vec::new(), None);
-    while let Some(answer) = asks.next().await {
-        match answer {
+    let (mut errors, mut fallback) = (Vec::new(), None);
+    while let Some(result) = queries.next().await {
+        match result {
             Ok(slots) if slots.is_up => return Ok(slots.ranges),
-            Ok(slots) => doubtful = Some(slots.ranges),
+            Ok(slots) => fallback = Some(slots.ranges),
             Err(error) => errors.push(error),
         }
     }
     let texts: Vec<String> = errors.iter().map(Error::to_string).collect();
     let kind = errors.first().map_or(ErrorKind::Unavailable, Error::kind);
-    doubtful.ok_or_else(|| Error::new(kind, texts.join("; ")))
+    fallback.ok_or_else(|| Error::new(kind, texts.join("; ")))
 }
 
-async fn read_slots_of(world: &World, by: &Connection, target: &Target) -> Result<Slots, Error> {
-    let ask = |what: &str| cmd("CLUSTER").arg(what).clone();
-    let deadline = world.now() + CONNECT;
-    let answer = world.until(deadline, by.request(&[ask("INFO"), ask("SLOTS")], deadline)).await;
-    let late = || Error::unavailable(format!("{:?} did not answer in time", target.address));
-    let mut answers =
-        replies(answer.ok_or_else(late)?).map_err(|error| error.at_connect(target))?;
-    let mut ranges: Vec<SlotRange> = match answers.pop() {
-        Some(refusal @ Reply::Error(..)) => {
-            return Err(CommandError::refused(refusal, "CLUSTER").at_connect(target));
+async fn query_node(
+    runtime: &World,
+    conn: &Connection,
+    target: &Target,
+) -> Result<SlotReport, Error> {
+    let cluster = |name: &str| cmd("CLUSTER").arg(name).clone();
+    let deadline = runtime.now() + IO_TIMEOUT;
+    let result =
+        runtime.until(deadline, conn.request(&[cluster("INFO"), cluster("SLOTS")], deadline)).await;
+    let timed_out = || Error::unavailable(format!("{:?} did not answer in time", target.address));
+    let mut results = to_replies(result.ok_or_else(timed_out)?)
+        .map_err(|error| error.while_connecting(target))?;
+    let mut ranges: Vec<SlotRange> = match results.pop() {
+        Some(rejection @ Reply::Error(..)) => {
+            return Err(CommandError::rejected(rejection, "CLUSTER").while_connecting(target));
         }
         Some(Reply::List(ranges)) => ranges.iter().filter_map(SlotRange::read).collect(),
         _ => Vec::new(),
@@ -383,32 +393,32 @@ async fn read_slots_of(world: &World, by: &Connection, target: &Target) -> Resul
         range.host = range.host.take().or_else(|| target.address.host().map(str::to_owned));
     }
     let is_down = |info: &Reply| matches!(info, Reply::Bytes(text) if String::from_utf8_lossy(text).contains("cluster_state:fail"));
-    Ok(Slots { ranges, is_up: !answers.iter().any(is_down) })
+    Ok(SlotReport { ranges, is_up: !results.iter().any(is_down) })
 }
 
 /// Keeps the slot map up to date until the client closes.
-async fn keep(weak: Weak<Cluster>) {
-    let mut pause = DEGRADED_REFRESH_INTERVAL;
+async fn refresh_slots(weak: Weak<Cluster>) {
+    let mut interval = DEGRADED_REFRESH_INTERVAL;
     loop {
         let Some(cluster) =
             weak.upgrade().filter(|cluster| !cluster.closed.load(Ordering::Acquire))
         else {
             return;
         };
-        let world = cluster.client.world.clone();
+        let runtime = cluster.client.runtime.clone();
         // Dropping the engine closes the cluster, which ends this wait.
-        world.until(world.now() + pause, cluster.client.outdated.notified()).await;
+        runtime.until(runtime.now() + interval, cluster.client.topology_stale.notified()).await;
         if let Ok(ranges) = cluster.read_slots().await
             && !cluster.closed.load(Ordering::Acquire)
         {
-            for node in cluster.apply(ranges) {
-                world.spawn(async move {
+            for node in cluster.apply_slots(ranges) {
+                runtime.spawn(async move {
                     // It keeps retrying after an error.
                     let _ = node.keep_connected().await;
                 });
             }
         }
-        world.sleep(LEAST_PAUSE).await;
-        pause = if cluster.is_incomplete() { DEGRADED_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
+        runtime.sleep(MIN_REFRESH_INTERVAL).await;
+        interval = if cluster.is_degraded() { DEGRADED_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
     }
 }

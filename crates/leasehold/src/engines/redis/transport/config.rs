@@ -100,14 +100,14 @@ pub(crate) enum Address {
     Tls(String, u16, Arc<rustls::ClientConfig>),
     Unix(PathBuf),
     /// A stream from the user's function.
-    Given(Connector),
+    Custom(Connector),
     /// The primary that the sentinels currently name.
-    Primary(Arc<Sentinels>),
+    Sentinel(Arc<Sentinels>),
 }
 
 impl Address {
     /// Returns another server's address, with the same TLS settings.
-    pub(crate) fn beside(&self, host: String, port: u16) -> Address {
+    pub(crate) fn with_host(&self, host: String, port: u16) -> Address {
         match self {
             #[cfg(feature = "tls")]
             Address::Tls(_, _, config) => Address::Tls(host, port, Arc::clone(config)),
@@ -132,8 +132,8 @@ impl fmt::Debug for Address {
             #[cfg(feature = "tls")]
             Address::Tls(host, port, _) => write!(f, "{host}:{port} (tls)"),
             Address::Unix(path) => write!(f, "{}", path.display()),
-            Address::Given(_) => f.write_str("existing connections"),
-            Address::Primary(sentinels) => write!(f, "{sentinels:?}"),
+            Address::Custom(_) => f.write_str("existing connections"),
+            Address::Sentinel(sentinels) => write!(f, "{sentinels:?}"),
         }
     }
 }
@@ -150,39 +150,39 @@ pub(crate) struct Target {
     pub(crate) in_cluster: bool,
     pub(crate) read_only: bool,
     /// The user's URL without its login, for messages. `None` if it names other servers too.
-    pub(crate) shown_url: Option<String>,
+    pub(crate) redacted_url: Option<String>,
 }
 
 const SCHEMES: &str = "redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://";
-const ESCAPES: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F, %23, %3A";
+const ESCAPE_HINT: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F, %23, %3A";
 const TCP_OPTIONS: &[&str] = &["prefix", "db"];
 const TLS_OPTIONS: &[&str] = &["prefix", "db", "ca", "cert", "key"];
 const UNIX_OPTIONS: &[&str] = &["db", "user", "password", "prefix"];
 
 impl Target {
     /// Parses `url`. Errors never contain it, since it may have a password.
-    pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
+    pub(crate) fn parse(url: &str, options: &RedisOptions) -> Result<Target, Error> {
         let parts = crate::url::Url::parse(url);
         if parts.scheme() == Some(Scheme::RedisSentinel) {
-            return Sentinels::read(url, options);
+            return Sentinels::parse_url(url, options);
         }
-        if Hosts::read(url, "").is_ok_and(|hosts| hosts.names.len() > 1) {
+        if Hosts::parse(url, "").is_ok_and(|hosts| hosts.names.len() > 1) {
             return Err(Error::config(
                 "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
             ));
         }
         // Without the slashes, the rest would be parsed as a path, and shown in errors.
-        let names_host = !parts.hosts().is_empty() || parts.login.is_some();
+        let has_host = !parts.hosts().is_empty() || parts.login.is_some();
         if parts.scheme().is_some()
             && parts.scheme_name() != "redis+unix"
             && !parts.has_slashes()
-            && names_host
+            && has_host
         {
             return Err(Error::config("the URL is missing //: write redis://HOST:PORT"));
         }
-        let unreadable =
-            |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPES}"));
-        let url = Url::parse(url).map_err(unreadable)?;
+        let invalid =
+            |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPE_HINT}"));
+        let url = Url::parse(url).map_err(invalid)?;
         let known = match url.scheme() {
             "redis" => TCP_OPTIONS,
             "rediss" => TLS_OPTIONS,
@@ -193,17 +193,17 @@ impl Target {
                 )));
             }
         };
-        let over_socket = url.scheme() == "redis+unix";
-        if !over_socket && has_stray_user(&url) {
-            return Err(Error::config(format!("the URL has an @ after its host: {ESCAPES}")));
+        let is_unix = url.scheme() == "redis+unix";
+        if !is_unix && has_stray_at_sign(&url) {
+            return Err(Error::config(format!("the URL has an @ after its host: {ESCAPE_HINT}")));
         }
-        let query = Query::read(&url, known)?;
+        let query = Query::parse(&url, known)?;
         let db = match query.get("db") {
             Some(db) => db,
-            None if over_socket => String::new(),
-            None => decoded(url.path().trim_matches('/'))?,
+            None if is_unix => String::new(),
+            None => decode(url.path().trim_matches('/'))?,
         };
-        let (user, password) = credentials(&url, &query)?;
+        let (user, password) = parse_credentials(&url, &query)?;
         if user.is_some() && password.is_none() && !options.credentials.is_set() {
             return Err(Error::config(
                 "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
@@ -213,15 +213,15 @@ impl Target {
         let prefix = query.get("prefix").or_else(|| options.prefix.clone());
         let space = Space::new(prefix.as_deref().unwrap_or(Space::DEFAULT_PREFIX));
         Ok(Target {
-            address: address(&url, &Query { verify, ..query }, options)?,
+            address: parse_address(&url, &Query { verify, ..query }, options)?,
             user,
             password,
             credentials: options.credentials.clone(),
-            db: database(&db)?,
+            db: parse_database(&db)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             in_cluster: false,
             read_only: false,
-            shown_url: None,
+            redacted_url: None,
         })
     }
 
@@ -248,7 +248,7 @@ pub(crate) struct Hosts<'a> {
 
 impl<'a> Hosts<'a> {
     /// Splits a URL. Fails if an unescaped character seems to split a password in two.
-    pub(crate) fn read(url: &'a str, secure: &str) -> Result<Hosts<'a>, Error> {
+    pub(crate) fn parse(url: &'a str, tls_scheme: &str) -> Result<Hosts<'a>, Error> {
         let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
         let url = url.unwrap_or_default();
         let (hosts, path) =
@@ -257,18 +257,18 @@ impl<'a> Hosts<'a> {
             || path.contains('@')
             || url.query.is_some_and(|query| query.contains('@'))
         {
-            return Err(Error::config(format!("the URL has an @ after its hosts: {ESCAPES}")));
+            return Err(Error::config(format!("the URL has an @ after its hosts: {ESCAPE_HINT}")));
         }
         let options = url.options().map(|option| option.split_once('=').unwrap_or((option, "")));
         let mut options: Vec<_> = options.collect();
         // `#insecure` is not part of a primary's name. In a Redlock path, it ends the URL.
-        let is_marked = has_insecure_mark(path) && secure != "redlocks";
-        let path = path.split('#').next().filter(|_| is_marked).unwrap_or(path);
+        let is_insecure = has_insecure_mark(path) && tls_scheme != "redlocks";
+        let path = path.split('#').next().filter(|_| is_insecure).unwrap_or(path);
         if url.opt_out().is_some_and(|(verify, _)| verify == Verify::Nothing) {
             options.insert(0, ("skip_verify", "true"));
         }
         Ok(Hosts {
-            scheme: if url.scheme_name() == secure { "rediss" } else { "redis" },
+            scheme: if url.scheme_name() == tls_scheme { "rediss" } else { "redis" },
             login: url.login,
             names: hosts.split(',').collect(),
             path,
@@ -277,7 +277,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Removes an option and returns its encoded value. Fails if it is given twice.
-    pub(crate) fn take(&mut self, name: &str) -> Result<Option<&'a str>, Error> {
+    pub(crate) fn take_option(&mut self, name: &str) -> Result<Option<&'a str>, Error> {
         let mut taken = self.options.extract_if(.., |(known, _)| *known == name);
         match (taken.next(), taken.next()) {
             (Some(_), Some(_)) => Err(Error::config(format!("the option {name:?} is given twice"))),
@@ -286,29 +286,29 @@ impl<'a> Hosts<'a> {
     }
 
     /// Returns one server's URL, with the shared login and the remaining options.
-    pub(crate) fn url_of(&self, host: &str, path: &str) -> String {
+    pub(crate) fn server_url(&self, host: &str, path: &str) -> String {
         let options: Vec<String> =
             self.options.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let mark = if options.is_empty() { "" } else { "?" };
+        let separator = if options.is_empty() { "" } else { "?" };
         let login = self.login.map_or(String::new(), |login| format!("{login}@"));
-        format!("{}://{login}{host}{path}{mark}{}", self.scheme, options.join("&"))
+        format!("{}://{login}{host}{path}{separator}{}", self.scheme, options.join("&"))
     }
 }
 
 /// True if a password seems split in two, so that its rest would be shown as a path or an option.
-fn has_stray_user(url: &Url) -> bool {
+fn has_stray_at_sign(url: &Url) -> bool {
     let rest = [Some(url.path()), url.query(), url.fragment()];
     url.username().is_empty()
         && url.password().is_none()
         && rest.into_iter().flatten().any(|part| part.contains('@'))
 }
 
-fn address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Address, Error> {
+fn parse_address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Address, Error> {
     if let Some(connector) = &options.connector {
-        return Ok(Address::Given(connector.clone()));
+        return Ok(Address::Custom(connector.clone()));
     }
     if url.scheme() == "redis+unix" {
-        let path = decoded(url.path())?;
+        let path = decode(url.path())?;
         if path.len() < 2 || url.host_str().is_some_and(|host| !host.is_empty()) {
             return Err(Error::config(
                 "redis+unix:// needs an absolute path, as in redis+unix:///run/redis/redis.sock",
@@ -316,17 +316,17 @@ fn address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Address, 
         }
         return Ok(Address::Unix(PathBuf::from(path)));
     }
-    let host = decoded(url.host_str().filter(|host| !host.is_empty()).unwrap_or("localhost"))?;
+    let host = decode(url.host_str().filter(|host| !host.is_empty()).unwrap_or("localhost"))?;
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let port = url.port().unwrap_or(6379);
     if url.scheme() == "rediss" {
-        return over_tls(host, port, query, options);
+        return tls_address(host, port, query, options);
     }
     Ok(Address::Tcp(host, port))
 }
 
 #[cfg(feature = "tls")]
-fn over_tls(
+fn tls_address(
     host: String,
     port: u16,
     query: &Query,
@@ -336,37 +336,37 @@ fn over_tls(
     if certificate.is_some() != key.is_some() {
         return Err(Error::config("a client certificate needs both options, cert and key"));
     }
-    let own = certificate.as_deref().zip(key.as_deref());
+    let identity = certificate.as_deref().zip(key.as_deref());
     let config = match &options.tls {
         Some(config) => config.clone(),
-        None => crate::net::tls::client_config(ca.as_deref().into(), query.verify, own)?,
+        None => crate::net::tls::client_config(ca.as_deref().into(), query.verify, identity)?,
     };
     Ok(Address::Tls(host, port, config))
 }
 
 #[cfg(not(feature = "tls"))]
-fn over_tls(_: String, _: u16, _: &Query, _: &RedisOptions) -> Result<Address, Error> {
+fn tls_address(_: String, _: u16, _: &Query, _: &RedisOptions) -> Result<Address, Error> {
     Err(Error::unsupported("rediss:// needs the feature tls, which this build lacks"))
 }
 
-fn database(text: &str) -> Result<u32, Error> {
+fn parse_database(text: &str) -> Result<u32, Error> {
     if text.is_empty() {
         return Ok(0);
     }
     text.parse().map_err(|_| Error::config(format!("the database must be a number, got {text:?}")))
 }
 
-fn credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
+fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
     let user =
-        if url.username().is_empty() { query.get("user") } else { Some(decoded(url.username())?) };
+        if url.username().is_empty() { query.get("user") } else { Some(decode(url.username())?) };
     let password = match url.password() {
-        Some(password) => Some(decoded(password)?),
+        Some(password) => Some(decode(password)?),
         None => query.get("password"),
     };
     Ok((user, password.map(Secret)))
 }
 
-pub(crate) fn decoded(text: &str) -> Result<String, Error> {
+pub(crate) fn decode(text: &str) -> Result<String, Error> {
     let text = percent_decode_str(text).decode_utf8();
     Ok(text
         .map_err(|_| Error::config("a percent-encoded part of the URL is not UTF-8"))?
@@ -374,14 +374,14 @@ pub(crate) fn decoded(text: &str) -> Result<String, Error> {
 }
 
 /// Maps an option's name, including redis-py's names for TLS files, to the one used here.
-fn usual_name(written: &str) -> &str {
-    match written {
+fn canonical_name(key: &str) -> &str {
+    match key {
         "ssl_ca_certs" => "ca",
         "ssl_certfile" => "cert",
         "ssl_keyfile" => "key",
         _ => {
             let mut known = TLS_OPTIONS.iter().chain(UNIX_OPTIONS).chain(&["ssl", "tls"]).copied();
-            known.find(|known| is_same_option(known, written)).unwrap_or(written)
+            known.find(|known| is_same_option(known, key)).unwrap_or(key)
         }
     }
 }
@@ -392,16 +392,16 @@ struct Query {
 }
 
 impl Query {
-    fn read(url: &Url, known: &[&str]) -> Result<Query, Error> {
+    fn parse(url: &Url, known: &[&str]) -> Result<Query, Error> {
         let mut pairs: Vec<(String, String)> = Vec::new();
-        for (written, value) in url.query_pairs() {
-            let option = format!("{written}={value}");
+        for (key, value) in url.query_pairs() {
+            let option = format!("{key}={value}");
             if url.scheme() == "rediss"
                 && parse_opt_out(&option).or(parse_demand(&option)).is_some()
             {
                 continue;
             }
-            let name = usual_name(&written);
+            let name = canonical_name(&key);
             if name == "ssl" || name == "tls" {
                 return Err(Error::config(format!(
                     "the scheme selects TLS: write rediss:// or redis://, without the option {name}"
@@ -412,8 +412,8 @@ impl Query {
             }
             if !known.contains(&name) {
                 if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
-                    let why = format!("the URL has an option without a name: {ESCAPES}");
-                    return Err(Error::config(why));
+                    let message = format!("the URL has an option without a name: {ESCAPE_HINT}");
+                    return Err(Error::config(message));
                 }
                 let known = known.join(", ");
                 return Err(Error::config(format!(
@@ -439,36 +439,37 @@ mod tests {
     use super::*;
     use crate::ErrorKind;
 
-    fn read(url: &str) -> Result<Target, Error> {
-        Target::read(url, &RedisOptions::new())
+    fn parse(url: &str) -> Result<Target, Error> {
+        Target::parse(url, &RedisOptions::new())
     }
 
     #[test]
-    fn a_url_says_host_port_database_user_password_and_prefix() {
-        let target = read("redis://us%65r:p%40ss@[::1]:7000/3?prefix=app%3A").unwrap();
+    fn parses_host_port_database_login_and_prefix() {
+        let target = parse("redis://us%65r:p%40ss@[::1]:7000/3?prefix=app%3A").unwrap();
         assert_eq!(format!("{:?}", target.address), "::1:7000");
         assert_eq!(
             (target.user.as_deref(), target.db, target.space.prefix()),
             (Some("user"), 3, "app:")
         );
         assert_eq!(target.password, Some(Secret("p@ss".to_owned())));
-        assert_eq!(read("redis://:a,b@h/3?db=2").unwrap().db, 2);
-        let target = read("redis://:x@").unwrap_or_else(|_| read("redis://:x@localhost").unwrap());
+        assert_eq!(parse("redis://:a,b@h/3?db=2").unwrap().db, 2);
+        let target =
+            parse("redis://:x@").unwrap_or_else(|_| parse("redis://:x@localhost").unwrap());
         assert_eq!(format!("{:?}", target.address), "localhost:6379");
     }
 
     #[test]
-    fn a_socket_url_has_its_database_and_user_as_options() {
-        let target = read("redis+unix:///run/redis.sock?db=2&user=u&password=p&prefix=").unwrap();
+    fn socket_url_takes_database_and_user_as_options() {
+        let target = parse("redis+unix:///run/redis.sock?db=2&user=u&password=p&prefix=").unwrap();
         assert_eq!(format!("{:?}", target.address), "/run/redis.sock");
         assert_eq!((target.db, target.user.as_deref(), target.space.prefix()), (2, Some("u"), ""));
-        assert!(read("redis+unix://run/redis.sock").is_err());
+        assert!(parse("redis+unix://run/redis.sock").is_err());
     }
 
     #[test]
-    fn what_is_not_known_is_refused_with_a_list_of_what_is() {
+    fn unknown_option_or_scheme_error_lists_valid_ones() {
         let message = |url: &str| {
-            let error = read(url).unwrap_err();
+            let error = parse(url).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Config);
             error.to_string()
         };
@@ -492,23 +493,23 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_never_shown() {
+    fn password_is_never_shown() {
         let url = "redis://me:hunter2@localhost/0";
-        let shown = format!("{:?}", read(url).unwrap());
-        assert!(shown.contains("me") && !shown.contains("hunter2"), "{shown}");
+        let debug = format!("{:?}", parse(url).unwrap());
+        assert!(debug.contains("me") && !debug.contains("hunter2"), "{debug}");
         let broken = [
             "redis://me:7/hunter2@h",
             "redis://me:7?hunter2@h",
             "redis://me:7?hunter2=@h",
             "redis://me:7#hunter2@h",
         ];
-        let refused = [
+        let rejected = [
             "redis://me:hunter2@localhost/0?nope=1",
             "redis://me:hunter2@local host",
             "foo://me:hunter2@h",
         ];
-        for url in broken.into_iter().chain(refused) {
-            assert!(!read(url).unwrap_err().to_string().contains("hunter2"));
+        for url in broken.into_iter().chain(rejected) {
+            assert!(!parse(url).unwrap_err().to_string().contains("hunter2"));
         }
     }
 }

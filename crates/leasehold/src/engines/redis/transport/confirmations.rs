@@ -9,9 +9,9 @@
 
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
-use super::errors::{CommandError, REPLICA};
-use super::node::{Node, Side};
-use super::script::{eval, only_reply, replies};
+use super::errors::{CommandError, REPLICA_ERROR};
+use super::node::{ConnKind, Node};
+use super::script::{eval_cmd, single_reply, to_replies};
 use crate::engine::Request;
 use crate::error::Error;
 use crate::world::Unpoisoned;
@@ -25,17 +25,17 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How late the server's reply may arrive after its wait has timed out.
-const GRACE: Duration = Duration::from_secs(1);
+const REPLY_MARGIN: Duration = Duration::from_secs(1);
 
 /// The most time that is reserved for a reply to travel back.
-const LONGEST_WAY: Duration = Duration::from_millis(200);
+const MAX_REPLY_LATENCY: Duration = Duration::from_millis(200);
 
 /// The minimum TTL with `appendfsync everysec`. Each renewal waits for the fsync, which takes up to
 /// 2 s if the client has several such locks.
-const SHORTEST_EVERYSEC: Duration = Duration::from_secs(9);
+const MIN_EVERYSEC_TTL: Duration = Duration::from_secs(9);
 
 /// How long to wait for the replicas. After that, the lock is released.
-const LAG: Duration = Duration::from_millis(500);
+const MAX_REPLICA_LAG: Duration = Duration::from_millis(500);
 
 /// The claims that await confirmation on one server. One `WAIT` runs at a time, and confirms all
 /// claims that arrived since the previous one.
@@ -45,7 +45,7 @@ pub(crate) struct Confirmations {
     changed: Notify,
     started: AtomicBool,
     /// True if the last wait failed.
-    pub(crate) lags: AtomicBool,
+    pub(crate) is_lagging: AtomicBool,
 }
 
 /// A claim that a server has granted, or one that is deferred until the replicas catch up.
@@ -56,16 +56,16 @@ struct Unconfirmed {
 }
 
 /// For each claim of a batch: the reply to its first script, or why it is not durable.
-type Results = Vec<Result<Reply, Error>>;
+type BatchResults = Vec<Result<Reply, Error>>;
 
 /// Receives the reply to the first script, once the state that the script saw is durable.
 pub(crate) type OnConfirmed = Box<dyn FnOnce(Result<Reply, Error>) + Send>;
 
 impl Confirmations {
-    fn refuse_all(&self) {
-        let gone = || Error::unavailable("the lock's server is gone").maybe_done();
+    fn fail_all(&self) {
+        let error = || Error::unavailable("the lock's server is gone").maybe_done();
         let waiting = mem::take(&mut *self.waiting.locked());
-        waiting.into_iter().for_each(|(_, told)| told(Err(gone())));
+        waiting.into_iter().for_each(|(_, then)| then(Err(error())));
     }
 
     /// Wakes the confirmation task, so that it exits.
@@ -74,16 +74,16 @@ impl Confirmations {
     }
 
     /// Takes all waiting claims that need the same durability as the first.
-    fn take(&self) -> (Vec<Unconfirmed>, Vec<OnConfirmed>) {
+    fn take_batch(&self) -> (Vec<Unconfirmed>, Vec<OnConfirmed>) {
         let mut waiting = self.waiting.locked();
         let Some(wanted) = waiting.first().map(|(first, _)| first.request.durability) else {
             return Default::default();
         };
-        let (now, later) = mem::take(&mut *waiting)
+        let (batch, later) = mem::take(&mut *waiting)
             .into_iter()
-            .partition(|(waiting, _)| waiting.request.durability == wanted);
+            .partition(|(item, _)| item.request.durability == wanted);
         *waiting = later;
-        now.into_iter().unzip()
+        batch.into_iter().unzip()
     }
 }
 
@@ -93,83 +93,81 @@ impl Node {
         let confirmations = &self.confirmations;
         confirmations.waiting.locked().push((Unconfirmed { request, calls }, then));
         if !confirmations.started.swap(true, Ordering::AcqRel) {
-            self.world.spawn(confirm_all(Arc::downgrade(self), Arc::clone(confirmations)));
+            self.runtime.spawn(run_confirmations(Arc::downgrade(self), Arc::clone(confirmations)));
         }
         confirmations.changed.notify_one();
         if self.is_closed() {
-            confirmations.refuse_all();
+            confirmations.fail_all();
         }
     }
 
-    async fn confirm_together(
-        self: &Arc<Node>,
-        batch: Vec<Unconfirmed>,
-        callbacks: Vec<OnConfirmed>,
-    ) {
-        let now = self.world.now();
-        let deadlines = batch.iter().map(|waiting| waiting.request.deadline);
+    async fn confirm_batch(self: &Arc<Node>, batch: Vec<Unconfirmed>, callbacks: Vec<OnConfirmed>) {
+        let now = self.runtime.now();
+        let deadlines = batch.iter().map(|item| item.request.deadline);
         // Each claim needs its reply before its caller times out.
         let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now);
         let confirmed = async {
-            let by = self.on_demand(Side::Waits).await?;
-            self.wait(&by, &batch, deadline).await
+            let conn = self.lazy_conn(ConnKind::Durability).await?;
+            self.write_and_wait(&conn, &batch, deadline).await
         };
-        let confirmed = self.world.until(deadline + GRACE, confirmed).await;
+        let confirmed = self.runtime.until(deadline + REPLY_MARGIN, confirmed).await;
         let confirmed = confirmed.unwrap_or_else(|| {
             Err(Error::unavailable("the server did not confirm in time that the lock is durable"))
         });
-        let each = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
-        self.confirmations.lags.store(each.iter().any(Result::is_err), Ordering::Relaxed);
-        for (then, confirmed) in callbacks.into_iter().zip(each) {
+        let results = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
+        self.confirmations.is_lagging.store(results.iter().any(Result::is_err), Ordering::Relaxed);
+        for (then, confirmed) in callbacks.into_iter().zip(results) {
             then(confirmed.map_err(Error::maybe_done));
         }
     }
 
-    async fn wait(
+    async fn write_and_wait(
         &self,
-        by: &Connection,
+        conn: &Connection,
         batch: &[Unconfirmed],
         deadline: Instant,
-    ) -> Result<Results, Error> {
-        let left = deadline.since(self.world.now());
+    ) -> Result<BatchResults, Error> {
+        let timeout = deadline.since(self.runtime.now());
         // The reply must arrive before the caller times out.
-        let left = left - (left / 4).min(LONGEST_WAY);
+        let timeout = timeout - (timeout / 4).min(MAX_REPLY_LATENCY);
         match batch[0].request.durability {
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
-            Durability::Replicas(need) => {
-                self.wait_for_replicas(by, batch, (need, left.min(LAG))).await
+            Durability::Replicas(required) => {
+                self.wait_for_replicas(conn, batch, (required, timeout.min(MAX_REPLICA_LAG))).await
             }
-            Durability::Fsync => self.wait_for_disk(by, batch, left).await,
+            Durability::Fsync => self.wait_for_disk(conn, batch, timeout).await,
         }
     }
 
     async fn wait_for_replicas(
         &self,
-        by: &Connection,
+        conn: &Connection,
         batch: &[Unconfirmed],
-        (need, left): (u8, Duration),
-    ) -> Result<Results, Error> {
-        let deadline = self.world.now() + left + GRACE;
-        let (mut commands, wait) = (writes(batch), words("WAIT", &[need.into()], left));
+        (required, timeout): (u8, Duration),
+    ) -> Result<BatchResults, Error> {
+        let deadline = self.runtime.now() + timeout + REPLY_MARGIN;
+        let (mut commands, wait) =
+            (write_commands(batch), wait_cmd("WAIT", &[required.into()], timeout));
         commands.push(cmd("INFO").arg("replication").clone());
         // Both are sent immediately, in this order.
-        let (written, waited) = (by.request(&commands, deadline), by.request(&[wait], deadline));
-        let (written, [info]) = self.written(by, batch, written.await)?;
-        if let Some(exist) = connected_replicas(&info)
-            && exist < need.into()
+        let (written, wait_reply) =
+            (conn.request(&commands, deadline), conn.request(&[wait], deadline));
+        let (written, [info]) = self.split_replies(conn, batch, written.await)?;
+        if let Some(connected) = connected_replicas(&info)
+            && connected < required.into()
         {
             // The pending `WAIT` would block the next one.
-            by.close();
+            conn.close();
             return Err(Error::unavailable(format!(
-                "the lock must be on {need} replica{}, and {:?} has {exist}: connect more replicas, or ask for fewer",
-                if need == 1 { "" } else { "s" },
+                "the lock must be on {required} replica{}, and {:?} has {connected}: connect more replicas, or ask for fewer",
+                if required == 1 { "" } else { "s" },
                 self.target.address
             )));
         }
-        match only_reply(waited.await, "WAIT") {
-            Ok(Reply::Int(have)) if have < need.into() => {
-                Err(Error::unavailable(format!("{have} of {need} replicas had the lock in time")))
-            }
+        match single_reply(wait_reply.await, "WAIT") {
+            Ok(Reply::Int(acked)) if acked < required.into() => Err(Error::unavailable(format!(
+                "{acked} of {required} replicas had the lock in time"
+            ))),
             Ok(_) => Ok(written),
             Err(error) => Err(error.into_error(&self.target.space)),
         }
@@ -177,30 +175,30 @@ impl Node {
 
     async fn wait_for_disk(
         &self,
-        by: &Connection,
+        conn: &Connection,
         batch: &[Unconfirmed],
-        left: Duration,
-    ) -> Result<Results, Error> {
-        let (space, deadline) = (&self.target.space, self.world.now() + left + GRACE);
-        let wait = |left| words("WAITAOF", &[1, 0], left);
-        let mut commands = writes(batch);
+        timeout: Duration,
+    ) -> Result<BatchResults, Error> {
+        let (space, deadline) = (&self.target.space, self.runtime.now() + timeout + REPLY_MARGIN);
+        let wait = |timeout| wait_cmd("WAITAOF", &[1, 0], timeout);
+        let mut commands = write_commands(batch);
         // A server that cannot wait rejects this immediately.
         commands.push(wait(Duration::ZERO));
         commands.push(cmd("CONFIG").arg("GET").arg("appendfsync").clone());
-        let (written, [waited, setting]) =
-            self.written(by, batch, by.request(&commands, deadline).await)?;
-        if matches!(waited, Reply::Error(..)) {
-            return Err(no_disk(CommandError::refused(waited, "WAITAOF"), space));
+        let (written, [wait_reply, setting]) =
+            self.split_replies(conn, batch, conn.request(&commands, deadline).await)?;
+        if matches!(wait_reply, Reply::Error(..)) {
+            return Err(waitaof_error(CommandError::rejected(wait_reply, "WAITAOF"), space));
         }
-        let in_time = |(waiting, written): (&Unconfirmed, Result<Reply, Error>)| {
-            disk_in_time(&setting, waiting.request.terms.ttl).and(written)
+        let check_fsync = |(item, written): (&Unconfirmed, Result<Reply, Error>)| {
+            check_appendfsync(&setting, item.request.terms.ttl).and(written)
         };
-        let each: Results = batch.iter().zip(written).map(in_time).collect();
-        if is_on_disk(&waited) || each.iter().all(Result::is_err) {
-            return Ok(each);
+        let results: BatchResults = batch.iter().zip(written).map(check_fsync).collect();
+        if is_on_disk(&wait_reply) || results.iter().all(Result::is_err) {
+            return Ok(results);
         }
-        match only_reply(by.request(&[wait(left)], deadline).await, "WAITAOF") {
-            Ok(waited) if is_on_disk(&waited) => Ok(each),
+        match single_reply(conn.request(&[wait(timeout)], deadline).await, "WAITAOF") {
+            Ok(wait_reply) if is_on_disk(&wait_reply) => Ok(results),
             Ok(_) => Err(Error::unavailable(
                 "the server's disk did not have the lock in time (appendfsync says how often it is written)",
             )),
@@ -209,33 +207,33 @@ impl Node {
     }
 
     /// Returns the results of the writes, and the replies to the `N` commands after them.
-    fn written<const N: usize>(
+    fn split_replies<const N: usize>(
         &self,
-        by: &Connection,
+        conn: &Connection,
         batch: &[Unconfirmed],
         values: Values,
-    ) -> Result<(Results, [Reply; N]), Error> {
+    ) -> Result<(BatchResults, [Reply; N]), Error> {
         let space = &self.target.space;
-        let mut written = replies(values).map_err(|error| error.into_error(space))?;
+        let mut written = to_replies(values).map_err(|error| error.into_error(space))?;
         let is_replica =
-            |answer: &Reply| matches!(answer, Reply::Error(code, _) if code == "READONLY");
+            |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "READONLY");
         if written.iter().any(is_replica) {
-            by.close_because(REPLICA);
-            return Err(Error::unavailable(REPLICA));
+            conn.close_with_reason(REPLICA_ERROR);
+            return Err(Error::unavailable(REPLICA_ERROR));
         }
         let rest = written.split_off(written.len().saturating_sub(N));
         let rest = rest.try_into().map_err(|_| CommandError::Unknown.into_error(space))?;
         let mut written = written.into_iter();
-        let of_claim = |waiting: &Unconfirmed| {
-            first_reply(written.by_ref().take(waiting.calls.len()).collect(), space)
+        let claim_result = |item: &Unconfirmed| {
+            first_reply(written.by_ref().take(item.calls.len()).collect(), space)
         };
-        Ok((batch.iter().map(of_claim).collect(), rest))
+        Ok((batch.iter().map(claim_result).collect(), rest))
     }
 }
 
 /// Sends the scripts' source, since the server may not have them cached.
-fn writes(batch: &[Unconfirmed]) -> Vec<Cmd> {
-    batch.iter().flat_map(|waiting| &waiting.calls).map(|call| eval(call, true)).collect()
+fn write_commands(batch: &[Unconfirmed]) -> Vec<Cmd> {
+    batch.iter().flat_map(|item| &item.calls).map(|call| eval_cmd(call, true)).collect()
 }
 
 /// Returns the first of one claim's replies, unless the server rejected any of its scripts.
@@ -243,8 +241,8 @@ fn first_reply(replies: Vec<Reply>, space: &Space) -> Result<Reply, Error> {
     let Some(rejection) = replies.iter().find(|reply| matches!(reply, Reply::Error(..))) else {
         return replies.into_iter().next().ok_or_else(|| CommandError::Unknown.into_error(space));
     };
-    let error = CommandError::refused(rejection.clone(), "EVAL");
-    Err(match Redirect::of(&error) {
+    let error = CommandError::rejected(rejection.clone(), "EVAL");
+    Err(match Redirect::from_error(&error) {
         Some(_) => Error::unavailable("the lock is moving to another node"),
         None => error.into_error(space),
     })
@@ -252,15 +250,15 @@ fn first_reply(replies: Vec<Reply>, space: &Space) -> Result<Reply, Error> {
 
 /// Checks whether `appendfsync` lets a lock reach the disk in time. Without permission to read the
 /// setting, a failed wait reveals the problem instead.
-fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
+fn check_appendfsync(setting: &Reply, ttl: Duration) -> Result<(), Error> {
     let Reply::List(pair) = setting else { return Ok(()) };
     match pair.last() {
         Some(Reply::Bytes(policy)) if policy == b"no" => Err(Error::config(
             "the server never syncs to disk: set appendfsync to always or everysec",
         )),
-        Some(Reply::Bytes(policy)) if policy == b"everysec" && ttl < SHORTEST_EVERYSEC => {
+        Some(Reply::Bytes(policy)) if policy == b"everysec" && ttl < MIN_EVERYSEC_TTL => {
             Err(Error::config(format!(
-                "the server writes to its disk once a second, so a lock on the disk needs a TTL of at least {SHORTEST_EVERYSEC:?}: use a \
+                "the server writes to its disk once a second, so a lock on the disk needs a TTL of at least {MIN_EVERYSEC_TTL:?}: use a \
                  longer one, or set appendfsync always"
             )))
         }
@@ -269,9 +267,9 @@ fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
 }
 
 /// Builds `WAIT` or `WAITAOF`. The timeout is at least 1 ms, since zero means forever.
-fn words(command: &str, counts: &[u64], limit: Duration) -> Cmd {
+fn wait_cmd(command: &str, counts: &[u64], timeout: Duration) -> Cmd {
     let mut wait = cmd(command);
-    wait.arg(counts).arg(u64::try_from(limit.as_millis()).unwrap_or(0).max(1));
+    wait.arg(counts).arg(u64::try_from(timeout.as_millis()).unwrap_or(0).max(1));
     wait
 }
 
@@ -282,12 +280,12 @@ fn connected_replicas(info: &Reply) -> Option<u32> {
 }
 
 /// True if the reply to `WAITAOF` counts the server's own disk.
-fn is_on_disk(waited: &Reply) -> bool {
-    matches!(waited, Reply::List(counts) if matches!(counts[..], [Reply::Int(1..), ..]))
+fn is_on_disk(wait_reply: &Reply) -> bool {
+    matches!(wait_reply, Reply::List(counts) if matches!(counts[..], [Reply::Int(1..), ..]))
 }
 
-fn no_disk(error: CommandError, space: &Space) -> Error {
-    let CommandError::Refused { detail, .. } = &error else { return error.into_error(space) };
+fn waitaof_error(error: CommandError, space: &Space) -> Error {
+    let CommandError::Rejected { detail, .. } = &error else { return error.into_error(space) };
     let detail = detail.to_ascii_lowercase();
     if detail.starts_with("unknown command") {
         return Error::unsupported(
@@ -302,18 +300,18 @@ fn no_disk(error: CommandError, space: &Space) -> Error {
     error.into_error(space)
 }
 
-async fn confirm_all(node: Weak<Node>, confirmations: Arc<Confirmations>) {
+async fn run_confirmations(node: Weak<Node>, confirmations: Arc<Confirmations>) {
     loop {
         confirmations.changed.notified().await;
         loop {
             let Some(node) = node.upgrade().filter(|node| !node.is_closed()) else {
-                return confirmations.refuse_all();
+                return confirmations.fail_all();
             };
-            let (batch, callbacks) = confirmations.take();
+            let (batch, callbacks) = confirmations.take_batch();
             if batch.is_empty() {
                 break;
             }
-            node.confirm_together(batch, callbacks).await;
+            node.confirm_batch(batch, callbacks).await;
         }
     }
 }

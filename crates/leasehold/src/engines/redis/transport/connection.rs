@@ -23,10 +23,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// Beyond this, the server has evidently stopped reading, and new requests are rejected.
-const MOST_UNSENT: usize = 16 << 20;
+const MAX_UNSENT_BYTES: usize = 16 << 20;
 
 /// How long reads may pause while a reply is overdue, if data has arrived since its request.
-const LONGEST_GAP: Duration = Duration::from_secs(1);
+const MAX_READ_GAP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoReply {
@@ -46,19 +46,19 @@ pub(crate) type OnPush = Arc<dyn Fn(PushInfo) + Send + Sync>;
 /// Wakes the task that checks request deadlines.
 #[derive(Debug)]
 pub(crate) struct DeadlineWatch {
-    pub(crate) world: World,
+    pub(crate) runtime: World,
     /// True while that task is checking deadlines.
-    pub(crate) looks: AtomicBool,
+    pub(crate) is_active: AtomicBool,
     pub(crate) wake: Notify,
 }
 
 impl DeadlineWatch {
-    pub(crate) fn new(world: World) -> Arc<DeadlineWatch> {
-        Arc::new(DeadlineWatch { world, looks: AtomicBool::new(false), wake: Notify::new() })
+    pub(crate) fn new(runtime: World) -> Arc<DeadlineWatch> {
+        Arc::new(DeadlineWatch { runtime, is_active: AtomicBool::new(false), wake: Notify::new() })
     }
 
     fn start(&self) {
-        if !self.looks.load(Ordering::Relaxed) && !self.looks.swap(true, Ordering::AcqRel) {
+        if !self.is_active.load(Ordering::Relaxed) && !self.is_active.swap(true, Ordering::AcqRel) {
             self.wake.notify_one();
         }
     }
@@ -80,12 +80,12 @@ pub(crate) struct Connection(Arc<Shared>);
 struct Shared {
     /// `None` once the connection is closed.
     io: Mutex<Option<Io>>,
-    queue: Mutex<Queue>,
+    queue: Mutex<RequestQueue>,
     /// The number of reads that returned data.
     reads: AtomicU64,
     /// The value of `reads` at the last stall check, and since when it has been unchanged.
     last_reads: Mutex<(u64, Instant)>,
-    ended: CancellationToken,
+    closed: CancellationToken,
     watch: Arc<DeadlineWatch>,
     /// False if only the connection's own task may use the socket.
     shared_socket: bool,
@@ -93,11 +93,11 @@ struct Shared {
     /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
     garbled: AtomicBool,
-    run: OnceLock<String>,
-    delete: OnceLock<DeleteIfEqual>,
-    why_closed: OnceLock<&'static str>,
+    run_id: OnceLock<String>,
+    delete_command: OnceLock<DeleteIfEqual>,
+    close_reason: OnceLock<&'static str>,
     /// The Cluster slots for which a request was sent on this connection.
-    slots: Mutex<FxHashSet<Option<u16>>>,
+    used_slots: Mutex<FxHashSet<Option<u16>>>,
     /// Watchers, by the key whose invalidation they await.
     trackers: Subscribers,
 }
@@ -109,23 +109,23 @@ struct Io {
 }
 
 #[derive(Default)]
-struct Queue {
+struct RequestQueue {
     closed: bool,
     /// Encoded requests that no write has taken yet.
     unsent: Vec<u8>,
     /// The earliest deadline of the unsent requests.
     unsent_deadline: Option<Instant>,
     /// Requests without a complete reply, oldest first.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingRequest>,
     /// Wakes the connection's task. `None` while the task runs.
-    task: Option<Waker>,
+    waker: Option<Waker>,
 }
 
-struct Pending {
+struct PendingRequest {
     deadline: Instant,
     /// The value of `reads` when the request was sent.
     reads: u64,
-    commands: usize,
+    command_count: usize,
     values: Vec<Value>,
     on_reply: OnReply,
 }
@@ -142,30 +142,31 @@ impl Connection {
         on_push: OnPush,
     ) -> Arc<Connection> {
         let io = Mutex::new(Some(Io { socket, parser: Parser::new(), outgoing: Vec::new() }));
-        let (queue, reads, ended) = (Mutex::default(), AtomicU64::new(0), CancellationToken::new());
+        let (queue, reads, closed) =
+            (Mutex::default(), AtomicU64::new(0), CancellationToken::new());
         let (subscribed, garbled) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (tolerance_us, run) = (AtomicU64::new(0), OnceLock::new());
+        let (tolerance_us, run_id) = (AtomicU64::new(0), OnceLock::new());
         let shared = Arc::new(Shared {
             io,
             queue,
             reads,
-            last_reads: Mutex::new((0, watch.world.now())),
-            ended,
+            last_reads: Mutex::new((0, watch.runtime.now())),
+            closed,
             watch,
             shared_socket,
             subscribed,
             tolerance_us,
             garbled,
-            run,
-            delete: OnceLock::new(),
-            why_closed: OnceLock::new(),
-            slots: Mutex::default(),
+            run_id,
+            delete_command: OnceLock::new(),
+            close_reason: OnceLock::new(),
+            used_slots: Mutex::default(),
             trackers: Subscribers::default(),
         });
-        let task = Task {
+        let task = ConnectionTask {
             shared: Arc::clone(&shared),
             on_push,
-            answered: VecDeque::new(),
+            completed: VecDeque::new(),
             yielded: false,
         };
         World::spawn_beside(task.run());
@@ -183,44 +184,44 @@ impl Connection {
     ) -> Result<(), OnReply> {
         let values = Vec::with_capacity(commands.len());
         let mut queue = self.0.queue.locked();
-        if queue.closed || queue.unsent.len() > MOST_UNSENT {
+        if queue.closed || queue.unsent.len() > MAX_UNSENT_BYTES {
             return Err(on_reply);
         }
         commands.iter().for_each(|command| command.write_packed_command(&mut queue.unsent));
         queue.unsent_deadline =
             Some(queue.unsent_deadline.map_or(deadline, |earliest| earliest.min(deadline)));
         let reads = self.0.reads.load(Ordering::Relaxed);
-        queue.pending.push_back(Pending {
+        queue.pending.push_back(PendingRequest {
             deadline,
             reads,
-            commands: commands.len(),
+            command_count: commands.len(),
             values,
             on_reply,
         });
-        let alone = queue.pending.len() == 1 && self.0.shared_socket;
-        let task = if alone { queue.task.clone() } else { queue.task.take() };
+        let write_now = queue.pending.len() == 1 && self.0.shared_socket;
+        let waker = if write_now { queue.waker.clone() } else { queue.waker.take() };
         drop(queue);
         self.0.watch.start();
-        let Some(task) = task else { return Ok(()) };
-        if !(alone && self.write_here(&task)) {
-            task.wake();
+        let Some(waker) = waker else { return Ok(()) };
+        if !(write_now && self.try_write_inline(&waker)) {
+            waker.wake();
         }
         Ok(())
     }
 
     /// Writes a lone request on the calling thread, which saves a task switch. Returns false if the
     /// connection's task must do it.
-    fn write_here(&self, task: &Waker) -> bool {
+    fn try_write_inline(&self, waker: &Waker) -> bool {
         let Ok(mut io) = self.0.io.try_lock() else { return false };
         let Some(io) = &mut *io else { return false };
-        matches!(io.poll_write(&self.0, &mut Context::from_waker(task)), Poll::Ready(Ok(())))
+        matches!(io.poll_write(&self.0, &mut Context::from_waker(waker)), Poll::Ready(Ok(())))
     }
 
     /// Writes buffered requests from any thread: the connection's task may never run again.
     pub(crate) fn flush(&self) {
         if self.0.shared_socket {
             // If the socket is full, the connection's task has been woken and continues.
-            self.write_here(Waker::noop());
+            self.try_write_inline(Waker::noop());
         }
     }
 
@@ -232,9 +233,9 @@ impl Connection {
     ) -> impl Future<Output = Values> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         let sent = self.send(commands, deadline, Box::new(|reply| drop(sender.send(reply))));
-        let failed = if sent.is_ok() { NoReply::Unknown } else { NoReply::NotSent };
+        let error = if sent.is_ok() { NoReply::Unknown } else { NoReply::NotSent };
         drop(sent);
-        async move { receiver.await.unwrap_or(Err(failed)) }
+        async move { receiver.await.unwrap_or(Err(error)) }
     }
 
     /// The earliest time at which the connection counts as stalled; `None` if nothing is pending.
@@ -245,22 +246,22 @@ impl Connection {
     }
 
     /// True if a request is overdue, and no data has arrived since it was sent, or for a while.
-    pub(crate) fn is_silent(&self, now: Instant) -> bool {
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let (reads, tolerance) = (self.0.reads.load(Ordering::Relaxed), self.tolerance());
         let mut last = self.0.last_reads.locked();
         if last.0 != reads {
             *last = (reads, now);
         }
-        let is_quiet = now.since(last.1) >= LONGEST_GAP;
+        let is_idle = now.since(last.1) >= MAX_READ_GAP;
         let queue = self.0.queue.locked();
         queue.pending.iter().any(|pending| {
-            pending.deadline + tolerance <= now && (is_quiet || pending.reads == reads)
+            pending.deadline + tolerance <= now && (is_idle || pending.reads == reads)
         })
     }
 
     /// True if no data has arrived for `duration`, as of the last [`Connection::is_stalled`] call.
-    pub(crate) fn is_quiet(&self, now: Instant, span: Duration) -> bool {
-        now.since(self.0.last_reads.locked().1) >= span
+    pub(crate) fn is_idle(&self, now: Instant, duration: Duration) -> bool {
+        now.since(self.0.last_reads.locked().1) >= duration
     }
 
     /// Extra time for each reply. A lock with a short TTL can have a deadline shorter than a round
@@ -289,32 +290,32 @@ impl Connection {
         self.0.trackers.subscribe(key)
     }
 
-    pub(crate) fn set_delete(&self, command: DeleteIfEqual) {
+    pub(crate) fn set_delete_command(&self, command: DeleteIfEqual) {
         // The handshake sets it once.
-        let _ = self.0.delete.set(command);
+        let _ = self.0.delete_command.set(command);
     }
 
-    pub(crate) fn delete(&self) -> Option<DeleteIfEqual> {
-        self.0.delete.get().copied()
+    pub(crate) fn delete_command(&self) -> Option<DeleteIfEqual> {
+        self.0.delete_command.get().copied()
     }
 
     /// Returns true on the first call for a slot.
-    pub(crate) fn is_first_in(&self, slot: Option<u16>) -> bool {
-        self.0.slots.locked().insert(slot)
+    pub(crate) fn mark_slot_used(&self, slot: Option<u16>) -> bool {
+        self.0.used_slots.locked().insert(slot)
     }
 
     pub(crate) fn forget_slot(&self, slot: Option<u16>) {
-        self.0.slots.locked().remove(&slot);
+        self.0.used_slots.locked().remove(&slot);
     }
 
-    pub(crate) fn set_run(&self, run: String) {
+    pub(crate) fn set_run_id(&self, run_id: String) {
         // The handshake sets it once.
-        let _ = self.0.run.set(run);
+        let _ = self.0.run_id.set(run_id);
     }
 
     /// The server's run id, which changes with each restart; `None` if it does not report one.
-    pub(crate) fn run(&self) -> Option<&str> {
-        self.0.run.get().map(String::as_str)
+    pub(crate) fn run_id(&self) -> Option<&str> {
+        self.0.run_id.get().map(String::as_str)
     }
 
     /// True if the server sent data that is not valid RESP.
@@ -323,31 +324,31 @@ impl Connection {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.0.ended.is_cancelled()
+        self.0.closed.is_cancelled()
     }
 
-    pub(crate) async fn ended(&self) {
-        self.0.ended.cancelled().await;
+    pub(crate) async fn closed(&self) {
+        self.0.closed.cancelled().await;
     }
 
     /// Closes a stalled connection, and discards undelivered data. An undelivered claim must not
     /// arrive later, when its caller is gone.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn abort(&self) {
         if let Some(io) = &*self.0.io.locked() {
-            io.socket.forget_undelivered();
+            io.socket.discard_on_close();
         }
         self.close();
     }
 
     /// Closes the connection. Errors report `reason` until there is a new connection.
-    pub(crate) fn close_because(&self, why: &'static str) {
+    pub(crate) fn close_with_reason(&self, reason: &'static str) {
         // The first reason wins.
-        let _ = self.0.why_closed.set(why);
+        let _ = self.0.close_reason.set(reason);
         self.close();
     }
 
-    pub(crate) fn why_closed(&self) -> Option<&'static str> {
-        self.0.why_closed.get().copied()
+    pub(crate) fn close_reason(&self) -> Option<&'static str> {
+        self.0.close_reason.get().copied()
     }
 
     /// Closes the socket, from any thread. Nothing is sent afterwards, and pending requests fail.
@@ -363,7 +364,7 @@ impl Drop for Connection {
 }
 
 impl Shared {
-    fn invalidated(&self, message: &[Value]) {
+    fn on_invalidation(&self, message: &[Value]) {
         // A flush names no keys.
         let [Value::Array(keys)] = message else { return self.trackers.notify_all() };
         for key in keys {
@@ -377,12 +378,12 @@ impl Shared {
         drop(self.io.locked().take());
         let queue = std::mem::replace(
             &mut *self.queue.locked(),
-            Queue { closed: true, ..Queue::default() },
+            RequestQueue { closed: true, ..RequestQueue::default() },
         );
-        self.ended.cancel();
+        self.closed.cancel();
         self.trackers.notify_all();
         queue.pending.into_iter().for_each(|pending| (pending.on_reply)(Err(NoReply::Unknown)));
-        queue.task.into_iter().for_each(Waker::wake);
+        queue.waker.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -402,7 +403,7 @@ impl Io {
                 // own release on another connection.
                 if queue
                     .unsent_deadline
-                    .is_some_and(|deadline| deadline <= shared.watch.world.now())
+                    .is_some_and(|deadline| deadline <= shared.watch.runtime.now())
                 {
                     return Poll::Ready(Err(ErrorKind::TimedOut.into()));
                 }
@@ -424,9 +425,9 @@ impl Io {
     /// Reads one value. The parser keeps the first part of a value until the rest arrives.
     fn poll_read(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<io::Result<Value>> {
         let mut reader =
-            Reader { socket: &mut self.socket, reads: &shared.reads, cx, is_empty: false };
+            Reader { socket: &mut self.socket, reads: &shared.reads, cx, would_block: false };
         match self.parser.parse_value(&mut reader) {
-            Err(_) if reader.is_empty => Poll::Pending,
+            Err(_) if reader.would_block => Poll::Pending,
             Err(error) => {
                 shared.garbled.fetch_or(!error.is_io_error(), Ordering::Relaxed);
                 Poll::Ready(Err(io::Error::other(error)))
@@ -441,15 +442,16 @@ struct Reader<'a, 'b> {
     socket: &'a mut Box<dyn Socket>,
     reads: &'a AtomicU64,
     cx: &'a mut Context<'b>,
-    is_empty: bool,
+    would_block: bool,
 }
 
 impl Read for Reader<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(buffer);
-        self.is_empty = Pin::new(&mut *self.socket).poll_read(self.cx, &mut buffer)?.is_pending();
+        self.would_block =
+            Pin::new(&mut *self.socket).poll_read(self.cx, &mut buffer)?.is_pending();
         match buffer.filled().len() {
-            0 if self.is_empty => Err(ErrorKind::WouldBlock.into()),
+            0 if self.would_block => Err(ErrorKind::WouldBlock.into()),
             0 => Err(ErrorKind::UnexpectedEof.into()),
             count => {
                 self.reads.fetch_add(1, Ordering::Relaxed);
@@ -460,15 +462,15 @@ impl Read for Reader<'_, '_> {
 }
 
 /// Writes requests and delivers replies until the connection closes.
-struct Task {
+struct ConnectionTask {
     shared: Arc<Shared>,
     on_push: OnPush,
     /// Requests whose replies are complete but not delivered yet.
-    answered: VecDeque<Pending>,
+    completed: VecDeque<PendingRequest>,
     yielded: bool,
 }
 
-impl Drop for Task {
+impl Drop for ConnectionTask {
     // Also runs when a callback panics or the runtime shuts down.
     fn drop(&mut self) {
         self.deliver(usize::MAX);
@@ -476,7 +478,7 @@ impl Drop for Task {
     }
 }
 
-impl Task {
+impl ConnectionTask {
     async fn run(mut self) {
         while let Ok(pushes) = poll_fn(|cx| self.poll_io(cx)).await {
             if !pushes.is_empty() {
@@ -489,16 +491,16 @@ impl Task {
             // and yield. Then wake a quarter of the rest and write: the server works during the
             // next quarter.
             self.deliver(1);
-            if self.answered.len() > 1 {
+            if self.completed.len() > 1 {
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
             }
-            self.deliver(self.answered.len().div_ceil(4));
+            self.deliver(self.completed.len().div_ceil(4));
         }
     }
 
-    fn deliver(&mut self, most: usize) {
-        for _ in 0..most {
-            let Some(pending) = self.answered.pop_front() else { return };
+    fn deliver(&mut self, max: usize) {
+        for _ in 0..max {
+            let Some(pending) = self.completed.pop_front() else { return };
             (pending.on_reply)(Ok(pending.values));
         }
     }
@@ -511,7 +513,7 @@ impl Task {
             // Let other tasks add their requests, so that all are sent in one write.
             ready!(poll_yield(&mut self.yielded, cx));
         }
-        queue.task = Some(cx.waker().clone());
+        queue.waker = Some(cx.waker().clone());
         drop(queue);
         let mut io = shared.io.locked();
         let io = io.as_mut().ok_or(ErrorKind::ConnectionAborted)?;
@@ -520,7 +522,7 @@ impl Task {
         let end = loop {
             match io.poll_read(shared, cx) {
                 Poll::Ready(Ok(Value::Push { kind: PushKind::Invalidate, data })) => {
-                    shared.invalidated(&data)
+                    shared.on_invalidation(&data)
                 }
                 Poll::Ready(Ok(Value::Push { kind, data })) if !is_reply(&kind) => {
                     pushes.push(PushInfo { kind, data })
@@ -529,18 +531,18 @@ impl Task {
                     let mut queue = shared.queue.locked();
                     let oldest = queue.pending.front_mut().ok_or(ErrorKind::InvalidData)?;
                     oldest.values.push(value);
-                    if oldest.values.len() == oldest.commands {
-                        self.answered.extend(queue.pending.pop_front());
+                    if oldest.values.len() == oldest.command_count {
+                        self.completed.extend(queue.pending.pop_front());
                     }
                 }
                 end => break end,
             }
         };
-        if pushes.is_empty() && self.answered.is_empty() {
+        if pushes.is_empty() && self.completed.is_empty() {
             return end.map_ok(|_| pushes);
         }
         // The next read returns the error again.
-        shared.queue.locked().task = None;
+        shared.queue.locked().waker = None;
         Poll::Ready(Ok(pushes))
     }
 }
@@ -575,15 +577,15 @@ mod tests {
     }
 
     fn open(socket: Box<dyn Socket>, shared_socket: bool) -> (Arc<Connection>, World) {
-        let world = World::with_thread("connection").unwrap();
+        let runtime = World::with_thread("connection").unwrap();
         (
             Connection::new(
                 socket,
-                DeadlineWatch::new(world.clone()),
+                DeadlineWatch::new(runtime.clone()),
                 shared_socket,
                 Arc::new(|_| {}),
             ),
-            world,
+            runtime,
         )
     }
 
@@ -602,7 +604,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_go_to_their_requests_in_order_also_in_pieces() {
+    async fn fragmented_replies_match_requests_in_order() {
         let (connection, mut server) = pair();
         let first = connection.request(&get("a"), Instant::FAR);
         let second = connection.request(&[get("b"), get("c")].concat(), Instant::FAR);
@@ -616,7 +618,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_whose_caller_is_gone_is_sent_and_its_reply_discarded() {
+    async fn dropped_request_is_sent_and_its_reply_discarded() {
         let (connection, mut server) = pair();
         drop(connection.request(&get("a"), Instant::FAR));
         let second = connection.request(&get("b"), Instant::FAR);
@@ -626,7 +628,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_larger_than_the_socket_arrives_whole() {
+    async fn request_larger_than_socket_buffer_arrives_intact() {
         let (connection, mut server) = pair();
         let large = "x".repeat(100_000);
         let reply = connection.request(&get(&large), Instant::FAR);
@@ -636,10 +638,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_buffer_that_the_server_does_not_empty_takes_no_more() {
+    async fn full_send_buffer_rejects_requests() {
         let (client, mut server) = duplex(1 << 20);
         let (connection, _) = open(Box::new(client), true);
-        let large = "x".repeat(MOST_UNSENT / 4);
+        let large = "x".repeat(MAX_UNSENT_BYTES / 4);
         let replies = [0; 8].map(|_| Box::pin(connection.request(&get(&large), Instant::FAR)));
         let [.., last] = replies;
         assert_eq!(last.await, Err(NoReply::NotSent));
@@ -647,35 +649,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_after_an_overdue_request_is_told_from_a_slow_reply() {
+    async fn stall_is_distinguished_from_slow_reply() {
         let (connection, mut server) = pair();
-        let soon = connection.0.watch.world.now() + Duration::from_secs(3600);
+        let soon = connection.0.watch.runtime.now() + Duration::from_secs(3600);
         let later = soon + Duration::from_secs(1);
         let replies = [
             connection.request(&get("a"), Instant::FAR),
             connection.request(&get("b"), Instant::FAR),
         ];
-        assert!(!connection.is_silent(later), "no request is overdue");
+        assert!(!connection.is_stalled(later), "no request is overdue");
         receive(&mut server, &["a", "b"]).await;
         let overdue = connection.request(&get("c"), soon);
-        assert!(connection.is_silent(later) && connection.next_deadline() == Some(soon));
+        assert!(connection.is_stalled(later) && connection.next_deadline() == Some(soon));
         server.write_all(b":1\r\n").await.unwrap();
         let [first, _second] = replies;
         first.await.unwrap();
-        assert!(!connection.is_silent(later), "data has arrived since");
-        assert!(connection.is_silent(later + LONGEST_GAP), "and then nothing more");
+        assert!(!connection.is_stalled(later), "data has arrived since");
+        assert!(connection.is_stalled(later + MAX_READ_GAP), "and then nothing more");
         connection.close();
         assert_eq!(overdue.await, Err(NoReply::Unknown));
     }
 
     #[tokio::test]
-    async fn an_overdue_request_that_has_not_left_never_does() {
+    async fn overdue_unsent_request_is_never_sent() {
         let (client, mut server) = duplex(1024);
         // Only the connection's task writes, and it does not run before the first await.
-        let (connection, world) = open(Box::new(client), false);
-        let deadline = world.now() + Duration::from_millis(20);
+        let (connection, runtime) = open(Box::new(client), false);
+        let deadline = runtime.now() + Duration::from_millis(20);
         let reply = connection.request(&get("a"), deadline);
-        while world.now() < deadline {
+        while runtime.now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(reply.await, Err(NoReply::Unknown));
@@ -683,7 +685,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_came_before_the_end_counts_and_the_rest_fails() {
+    async fn eof_delivers_received_replies_and_fails_the_rest() {
         let (connection, mut server) = pair();
         let replies = ["a", "b"].map(|key| connection.request(&get(key), Instant::FAR));
         receive(&mut server, &["a", "b"]).await;
@@ -691,18 +693,18 @@ mod tests {
         drop(server);
         let [first, second] = replies;
         assert_eq!((first.await, second.await), (Ok(vec![Value::Int(1)]), Err(NoReply::Unknown)));
-        connection.ended().await;
+        connection.closed().await;
         assert_eq!(connection.request(&get("c"), Instant::FAR).await, Err(NoReply::NotSent));
     }
 
     #[tokio::test]
-    async fn a_message_goes_to_the_callback_and_a_subscription_is_a_reply() {
+    async fn message_goes_to_callback_but_subscribe_is_reply() {
         let (client, mut server) = duplex(1024);
         let (sender, messages) = mpsc::channel();
-        let world = World::with_thread("connection").unwrap();
+        let runtime = World::with_thread("connection").unwrap();
         let on_push = Arc::new(move |push: PushInfo| sender.send(push.data).unwrap());
         let connection =
-            Connection::new(Box::new(client), DeadlineWatch::new(world), true, on_push);
+            Connection::new(Box::new(client), DeadlineWatch::new(runtime), true, on_push);
         let reply = connection.request(&get("a"), Instant::FAR);
         let text = b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
         server.write_all(text).await.unwrap();
@@ -712,7 +714,7 @@ mod tests {
 
     /// Returns the server's read result after `close`, which shows how the socket was closed.
     #[cfg(unix)]
-    async fn end_of(close: fn(&Connection)) -> io::Result<usize> {
+    async fn read_after(close: fn(&Connection)) -> io::Result<usize> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
@@ -723,18 +725,18 @@ mod tests {
     // Wine closes a socket without a reset.
     #[cfg(unix)]
     #[tokio::test]
-    async fn what_an_abandoned_connection_has_not_delivered_is_discarded() {
+    async fn abort_discards_undelivered_data() {
         // The system sends a reset if it discards unsent data.
         assert_eq!(
-            end_of(Connection::abandon).await.unwrap_err().kind(),
+            read_after(Connection::abort).await.unwrap_err().kind(),
             ErrorKind::ConnectionReset
         );
-        assert_eq!(end_of(Connection::close).await.unwrap(), 0, "a release must be delivered");
+        assert_eq!(read_after(Connection::close).await.unwrap(), 0, "a release must be delivered");
     }
 
     #[cfg(unix)]
     #[tokio::test]
-    async fn another_thread_can_close_while_the_runtime_is_blocked() {
+    async fn other_thread_can_close_while_runtime_is_blocked() {
         let (client, mut server) = std::os::unix::net::UnixStream::pair().unwrap();
         client.set_nonblocking(true).unwrap();
         let (connection, _) =

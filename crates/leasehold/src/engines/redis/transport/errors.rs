@@ -14,18 +14,18 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) enum CommandError {
     /// The server rejected the command, and executed nothing.
-    Refused {
+    Rejected {
         /// The first word of the server's error.
         code: String,
         detail: String,
         /// The rejected command or script.
-        what: &'static str,
+        name: &'static str,
     },
-    Unopened(Arc<io::Error>),
+    Connect(Arc<io::Error>),
     /// The peer does not speak RESP.
     NotRedis,
     IsSentinel,
-    NoCluster,
+    NotCluster,
     NotSent,
     /// The connection closed before the reply arrived. The command may have been executed.
     Unknown,
@@ -55,28 +55,30 @@ impl From<NoReply> for CommandError {
 }
 
 impl CommandError {
-    pub(crate) fn refused(reply: Reply, what: &'static str) -> CommandError {
+    pub(crate) fn rejected(reply: Reply, name: &'static str) -> CommandError {
         match reply {
-            Reply::Error(code, detail) => CommandError::Refused { code, detail, what },
+            Reply::Error(code, detail) => CommandError::Rejected { code, detail, name },
             other => leasehold_wire::counter(Reply::List(vec![other]))
                 .err()
                 .map_or(CommandError::Unknown, CommandError::Malformed),
         }
     }
 
-    pub(crate) fn says(&self, wanted: &str) -> bool {
-        matches!(self, CommandError::Refused { code, .. } if code == wanted)
+    pub(crate) fn has_code(&self, wanted: &str) -> bool {
+        matches!(self, CommandError::Rejected { code, .. } if code == wanted)
     }
 
     /// Converts an error that occurs after the engine has connected.
     pub(crate) fn into_error(self, space: &Space) -> Error {
-        self.translated(space).after_connect()
+        self.translate(space).after_connect()
     }
 
-    fn translated(self, space: &Space) -> Error {
+    fn translate(self, space: &Space) -> Error {
         match self {
-            CommandError::Refused { code, detail, what } => refusal(&code, &detail, (what, space)),
-            CommandError::Unopened(cause) => Error::unavailable("no connection could be opened")
+            CommandError::Rejected { code, detail, name } => {
+                rejection_error(&code, &detail, (name, space))
+            }
+            CommandError::Connect(cause) => Error::unavailable("no connection could be opened")
                 .caused_by(dial::root_cause(&*cause)),
             CommandError::NotRedis => Error::config(
                 "the server does not speak the protocol of Redis: check host and port, or write rediss:// if it expects TLS",
@@ -84,7 +86,7 @@ impl CommandError {
             CommandError::IsSentinel => Error::config(
                 "the server is a sentinel: write redis+sentinel://HOST/NAME, with the name of the primary that it watches",
             ),
-            CommandError::NoCluster => {
+            CommandError::NotCluster => {
                 Error::config("the server is not a cluster node: write redis://")
             }
             CommandError::NotSent => Error::unavailable("the request could not be sent"),
@@ -101,7 +103,7 @@ impl CommandError {
             CommandError::TooOld(version) => Error::unsupported(format!(
                 "redis 6.0 or newer is needed, this server is {version}"
             )),
-            CommandError::Sharded(rejection) => shards::error(rejection.as_deref(), space, None),
+            CommandError::Sharded(rejection) => shards::to_error(rejection.as_deref(), space, None),
             CommandError::ClosesOnHello => Error::unsupported(
                 "the server replies to PING but closes the connection on HELLO, as twemproxy does on unknown commands: connect to one Redis server directly",
             ),
@@ -109,36 +111,38 @@ impl CommandError {
     }
 
     /// Converts an error that occurs while connecting, and adds the server's address.
-    pub(crate) fn at_connect(self, target: &Target) -> Error {
-        let place = format!("{:?}", target.address);
+    pub(crate) fn while_connecting(self, target: &Target) -> Error {
+        let addr = format!("{:?}", target.address);
         match self {
             // Only the TLS handshake reports invalid data here. Retrying cannot fix a certificate.
             #[cfg(feature = "tls")]
-            CommandError::Unopened(cause) if cause.kind() == io::ErrorKind::InvalidData => {
+            CommandError::Connect(cause) if cause.kind() == io::ErrorKind::InvalidData => {
                 crate::net::tls::rejection_error(
                     &crate::net::tls::Remedies::IN_URL,
-                    place.trim_end_matches(" (tls)"),
+                    addr.trim_end_matches(" (tls)"),
                     &*cause,
                 )
             }
-            CommandError::Unopened(cause) => {
-                dial::no_connection(&place, cause.kind()).caused_by(dial::root_cause(&*cause))
+            CommandError::Connect(cause) => {
+                dial::no_connection(&addr, cause.kind()).caused_by(dial::root_cause(&*cause))
             }
             CommandError::NotSent | CommandError::Unknown => Error::unavailable(format!(
-                "no connection to {place}: it was closed before the server replied{}",
-                why_closed(&target.address)
+                "no connection to {addr}: it was closed before the server replied{}",
+                close_hint(&target.address)
             )),
-            CommandError::Sharded(rejection) => {
-                shards::error(rejection.as_deref(), &target.space, target.shown_url.as_deref())
-                    .with_server(&place)
-            }
-            error => error.translated(&target.space).with_server(&place),
+            CommandError::Sharded(rejection) => shards::to_error(
+                rejection.as_deref(),
+                &target.space,
+                target.redacted_url.as_deref(),
+            )
+            .with_server(&addr),
+            error => error.translate(&target.space).with_server(&addr),
         }
     }
 }
 
 /// Suggests why a server may close a connection without replying.
-fn why_closed(address: &Address) -> &'static str {
+fn close_hint(address: &Address) -> &'static str {
     match address {
         Address::Tcp(..) => "; if it expects TLS, write rediss://",
         #[cfg(feature = "tls")]
@@ -149,9 +153,10 @@ fn why_closed(address: &Address) -> &'static str {
     }
 }
 
-pub(crate) const REPLICA: &str = "the server is a replica and takes no writes: name the primary";
+pub(crate) const REPLICA_ERROR: &str =
+    "the server is a replica and takes no writes: name the primary";
 
-fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> Error {
+fn rejection_error(code: &str, detail: &str, (name, space): (&'static str, &Space)) -> Error {
     let unavailable = |message: &str| Error::unavailable(message);
     match code {
         "DENIED" => Error::permission(
@@ -159,22 +164,22 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
         ),
         "NOAUTH" => Error::permission("the server asks for a password, and the URL has none"),
         "WRONGPASS" => Error::permission("the server refuses this user or password"),
-        "NOPERM" => forbidden(code, detail, (what, space)),
+        "NOPERM" => permission_error(code, detail, (name, space)),
         "LOADING" => unavailable("the server is loading its data"),
         "BUSY" => unavailable("the server is busy with a long script"),
         "MASTERDOWN" => unavailable("the server is a replica that has lost its primary"),
         "CLUSTERDOWN" => unavailable(
             "the cluster is down: redis-cli --cluster check shows which slots have no node",
         ),
-        "READONLY" => unavailable(REPLICA),
+        "READONLY" => unavailable(REPLICA_ERROR),
         "MISCONF" => unavailable("the server cannot save its data and takes no writes"),
         "OOM" => unavailable("the server is out of memory"),
         "NOREPLICAS" => unavailable("the server has too few replicas to take writes"),
         "MOVED" | "ASK" | "TRYAGAIN" => {
             Error::unsupported("the server is a node of a cluster: write redis+cluster://")
         }
-        "NOPUBLISH" => unpublished(detail),
-        "CROSSSLOT" => shards::error(Some(&shown(code, detail)), space, None),
+        "NOPUBLISH" => no_publish_error(detail),
+        "CROSSSLOT" => shards::to_error(Some(&error_text(code, detail)), space, None),
         "WRONGTYPE" => Error::config(
             "this name is in use by a key of another kind, such as a Redisson lock: use another \
              ?prefix=, and take both locks while you migrate (in Java: leasehold-migration)",
@@ -184,10 +189,10 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
             if detail.starts_with("The user executing the script")
                 || detail.starts_with("ACL failure in script") =>
         {
-            forbidden(code, detail, (what, space))
+            permission_error(code, detail, (name, space))
         }
         "ERR" if detail.to_ascii_lowercase().starts_with("unknown command") => Error::unsupported(
-            format!("the server, or a proxy before it, does not know {}", command(what)),
+            format!("the server, or a proxy before it, does not know {}", wire_command(name)),
         ),
         "ERR" if detail.starts_with("max number of clients") => {
             unavailable("the server has too many clients")
@@ -201,18 +206,18 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
         }
         _ => Error::unexpected_reply(format!(
             "the server, or a proxy before it, replied to {} with {:?}",
-            command(what),
-            shown_for(what, code, detail)
+            wire_command(name),
+            redacted_text(name, code, detail)
         )),
     }
 }
 
 /// Returns the error for an immediate revocation that cannot notify the holder.
-fn unpublished(detail: &str) -> Error {
+fn no_publish_error(detail: &str) -> Error {
     let lower = detail.to_ascii_lowercase();
     let is_forbidden = ["permission", "the user executing"].iter().any(|it| lower.contains(it));
     let kind = if is_forbidden { ErrorKind::Permission } else { ErrorKind::Unsupported };
-    let text = shown("", detail);
+    let text = error_text("", detail);
     Error::new(
         kind,
         format!(
@@ -223,29 +228,29 @@ fn unpublished(detail: &str) -> Error {
 
 const MAX_SHOWN_CHARS: usize = 300;
 
-pub(super) fn shown(code: &str, detail: &str) -> String {
+pub(super) fn error_text(code: &str, detail: &str) -> String {
     format!("{code} {detail}").trim().chars().take(MAX_SHOWN_CHARS).collect()
 }
 
 /// Returns the text of an error for the command `name`. A server may echo the arguments of a login,
 /// so for a login only fixed phrases are shown.
-fn shown_for(what: &str, code: &str, detail: &str) -> String {
+fn redacted_text(name: &str, code: &str, detail: &str) -> String {
     const HARMLESS: [&str; 4] = [
         "invalid password",
         "invalid username-password pair",
         "Client sent AUTH, but no password is set",
         "AUTH <password> called without any password configured",
     ];
-    if !matches!(what, "HELLO" | "AUTH") {
-        return shown(code, detail);
+    if !matches!(name, "HELLO" | "AUTH") {
+        return error_text(code, detail);
     }
     let phrase = HARMLESS.into_iter().find(|phrase| detail.starts_with(phrase));
-    shown(code, phrase.unwrap_or_default())
+    error_text(code, phrase.unwrap_or_default())
 }
 
 /// Names the missing permission, and quotes the server.
-fn forbidden(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> Error {
-    let text = shown_for(what, code, detail);
+fn permission_error(code: &str, detail: &str, (name, space): (&'static str, &Space)) -> Error {
+    let text = redacted_text(name, code, detail);
     let (prefix, lower) = (space.prefix(), text.to_ascii_lowercase());
     let missing = if lower.contains("channel") {
         format!("the channels &{prefix}*")
@@ -255,34 +260,34 @@ fn forbidden(code: &str, detail: &str, (what, space): (&'static str, &Space)) ->
         // Before Redis 7.2, the server does not name the command.
         "a command in a script, which `leasehold doctor` or the server's ACL LOG names".to_owned()
     } else {
-        let name = text.split('\'').nth(1).unwrap_or(command(what));
-        format!("the command {}", name.to_ascii_uppercase())
+        let denied = text.split('\'').nth(1).unwrap_or(wire_command(name));
+        format!("the command {}", denied.to_ascii_uppercase())
     };
     Error::permission(format!("the user has no permission for {missing} ({text:?})"))
 }
 
 /// Returns the command that is actually sent: `EVALSHA` for a script's name.
-fn command(what: &'static str) -> &'static str {
-    if ALL.iter().any(|script| script.name == what) { "EVALSHA" } else { what }
+fn wire_command(name: &'static str) -> &'static str {
+    if ALL.iter().any(|script| script.name == name) { "EVALSHA" } else { name }
 }
 
-pub(crate) fn reply(value: Value) -> Reply {
+pub(crate) fn to_reply(value: Value) -> Reply {
     match value {
         Value::Int(number) => Reply::Int(number),
         Value::BulkString(bytes) => Reply::Bytes(bytes),
         Value::SimpleString(text) => Reply::Bytes(text.into_bytes()),
         Value::VerbatimString { text, .. } => Reply::Bytes(text.into_bytes()),
         Value::Okay => Reply::Ok,
-        Value::Boolean(yes) => Reply::Int(i64::from(yes)),
+        Value::Boolean(value) => Reply::Int(i64::from(value)),
         Value::Double(number) => Reply::Bytes(number.to_string().into_bytes()),
         Value::Array(items) | Value::Set(items) => {
-            Reply::List(items.into_iter().map(reply).collect())
+            Reply::List(items.into_iter().map(to_reply).collect())
         }
         Value::Map(pairs) => Reply::List(
-            pairs.into_iter().flat_map(|(key, value)| [reply(key), reply(value)]).collect(),
+            pairs.into_iter().flat_map(|(key, value)| [to_reply(key), to_reply(value)]).collect(),
         ),
-        Value::Attribute { data, .. } => reply(*data),
-        Value::Push { data, .. } => Reply::List(data.into_iter().map(reply).collect()),
+        Value::Attribute { data, .. } => to_reply(*data),
+        Value::Push { data, .. } => Reply::List(data.into_iter().map(to_reply).collect()),
         Value::ServerError(error) => {
             Reply::error(error.code(), error.details().unwrap_or_default())
         }
@@ -296,13 +301,13 @@ mod tests {
     use crate::engines::redis::transport::config::RedisOptions;
 
     #[test]
-    fn an_unknown_answer_is_final_at_the_start_only() {
-        let refused = |code: &str, detail: &str| {
+    fn unknown_reply_is_permanent_only_while_connecting() {
+        let rejected = |code: &str, detail: &str| {
             let reply = Reply::error(code, detail);
-            CommandError::refused(reply, "claim")
+            CommandError::rejected(reply, "claim")
         };
-        let target = Target::read("redis://h", &RedisOptions::new()).unwrap();
-        for (code, detail, shown) in [
+        let target = Target::parse("redis://h", &RedisOptions::new()).unwrap();
+        for (code, detail, expected) in [
             (
                 "UNBLOCKED",
                 "force unblock (master -> replica?)",
@@ -312,22 +317,25 @@ mod tests {
             ("ERR", "Connection timed out", "ERR Connection timed out"),
             ("ERR", "no such thing as leasehold:a", "ERR no such thing as leasehold:a"),
         ] {
-            let later = refused(code, detail).into_error(&target.space);
+            let later = rejected(code, detail).into_error(&target.space);
             assert_eq!((later.kind(), later.outcome_unknown()), (ErrorKind::Unavailable, true));
-            assert!(later.to_string().ends_with(&format!("replied to EVALSHA with {shown:?}")));
-            assert_eq!(refused(code, detail).at_connect(&target).kind(), ErrorKind::Unsupported);
+            assert!(later.to_string().ends_with(&format!("replied to EVALSHA with {expected:?}")));
+            assert_eq!(
+                rejected(code, detail).while_connecting(&target).kind(),
+                ErrorKind::Unsupported
+            );
         }
     }
 
     #[test]
-    fn an_error_of_a_login_never_shows_the_password() {
+    fn login_error_never_shows_password() {
         let space = Space::new("p:").unwrap();
         for (code, detail, expected) in [
             ("ERR", "no user with password hunter", "\"ERR\""),
             ("ERR", "invalid password 'hunter'", "\"ERR invalid password\""),
             ("NOPERM", "not allowed: AUTH 'hunter'", "the command AUTH (\"NOPERM\")"),
         ] {
-            let error = CommandError::refused(Reply::error(code, detail), "AUTH");
+            let error = CommandError::rejected(Reply::error(code, detail), "AUTH");
 
             let message = error.into_error(&space).to_string();
 
@@ -336,13 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_the_caller_can_do() {
+    fn rejection_has_error_kind_and_remedy() {
         let space = Space::new("p:").unwrap();
-        let told = |code: &str, detail: &str| {
-            let error = CommandError::Refused {
+        let translate = |code: &str, detail: &str| {
+            let error = CommandError::Rejected {
                 code: code.to_owned(),
                 detail: detail.to_owned(),
-                what: "EVALSHA",
+                name: "EVALSHA",
             };
             let error = error.into_error(&space);
             assert!(!error.outcome_unknown());
@@ -358,9 +366,9 @@ mod tests {
             "OOM",
             "NOREPLICAS",
         ] {
-            assert_eq!(told(code, "").0, ErrorKind::Unavailable, "{code}");
+            assert_eq!(translate(code, "").0, ErrorKind::Unavailable, "{code}");
         }
-        assert_eq!(told("WRONGTYPE", "").0, ErrorKind::Config);
+        assert_eq!(translate("WRONGTYPE", "").0, ErrorKind::Config);
         for (code, detail, missing) in [
             ("NOPERM", "this user has no permissions to run the 'set' command", "the command SET"),
             ("NOPERM", "No permissions to access a key", "the keys ~p:*"),
@@ -371,12 +379,12 @@ mod tests {
                 "a command in a script",
             ),
         ] {
-            let (kind, message) = told(code, detail);
+            let (kind, message) = translate(code, detail);
             assert_eq!(kind, ErrorKind::Permission);
             assert!(message.contains(&format!("no permission for {missing}")), "{message}");
             assert!(message.ends_with(&format!("(\"{code} {detail}\")")), "{message}");
         }
-        let unknown = told("ERR", "unknown command 'EVALSHA', with args beginning with: ");
+        let unknown = translate("ERR", "unknown command 'EVALSHA', with args beginning with: ");
         assert_eq!(
             unknown,
             (

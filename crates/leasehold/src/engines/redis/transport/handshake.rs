@@ -3,8 +3,8 @@
 use super::config::{Address, Target};
 use super::connection::{Connection, DeadlineWatch, DeleteIfEqual, OnPush};
 use super::errors::CommandError;
-use super::node::{News, Subscriber};
-use super::script::{eval, replies};
+use super::node::{NodeEvent, Subscriber};
+use super::script::{eval_cmd, to_replies};
 use super::{shards, socket};
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
@@ -25,10 +25,10 @@ pub(crate) struct Handshake {
 }
 
 /// The oldest Redis version that has every command that the scripts use.
-const OLDEST: (u32, u32) = (6, 0);
+const MIN_VERSION: (u32, u32) = (6, 0);
 
 /// Errors that falling back to RESP2 would not fix.
-const MENDED_BY_NO_PROTOCOL: [&str; 4] = ["DENIED", "LOADING", "MASTERDOWN", "WRONGPASS"];
+const FATAL_HELLO_ERRORS: [&str; 4] = ["DENIED", "LOADING", "MASTERDOWN", "WRONGPASS"];
 
 /// Connects to the first address of the target that completes the handshake. The connection lives
 /// on the current runtime. With a subscriber, it also receives this client's messages. The error is
@@ -41,41 +41,41 @@ pub(crate) async fn open(
 ) -> Result<(Arc<Connection>, Handshake), Error> {
     let listener = subscriber.map(|subscriber| Arc::clone(&subscriber.listener));
     let on_push: OnPush = Arc::new(move |push| {
-        if let (Some(listener), Some(message)) = (&listener, message(push)) {
-            listener(News::Message(message));
+        if let (Some(listener), Some(message)) = (&listener, message_payload(push)) {
+            listener(NodeEvent::Message(message));
         }
     });
-    let (world, on_push) = (&watch.world, &on_push);
+    let (runtime, on_push) = (&watch.runtime, &on_push);
     let target = &target.with_current_login(false).await;
     let attempt = |address| async move {
-        let connection = attach(target, watch, on_push, address).await?;
-        let hands = Hands { target, connection: &connection, world, deadline };
-        let started = world.now();
-        let hello = hands.finish(hands.introduce(watch, address).await)?;
-        connection.set_round_trip(world.now().since(started));
-        let handshake = hands.finish(hands.shake(hello, subscriber).await)?;
+        let connection = connect(target, watch, on_push, address).await?;
+        let handshaker = Handshaker { target, connection: &connection, runtime, deadline };
+        let started = runtime.now();
+        let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
+        connection.set_round_trip(runtime.now().since(started));
+        let handshake = handshaker.close_on_error(handshaker.run(hello, subscriber).await)?;
         Ok((connection, handshake))
     };
-    let opened = first(world, addresses(target).await?.into_iter().map(attempt).collect()).await;
+    let opened = first_ok(runtime, resolve(target).await?.into_iter().map(attempt).collect()).await;
     target.credentials.on_login(opened)
 }
 
 /// Connects and authenticates, but selects no database and prepares nothing for locks. Also returns
 /// the server's reply to `HELLO`, or `None` if it does not support RESP3.
-pub(crate) async fn introduce(
+pub(crate) async fn open_authenticated(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
     on_push: OnPush,
     deadline: Instant,
 ) -> Result<(Arc<Connection>, Option<Reply>), Error> {
-    let (world, on_push) = (&watch.world, &on_push);
+    let (runtime, on_push) = (&watch.runtime, &on_push);
     let attempt = |address| async move {
-        let connection = attach(target, watch, on_push, address).await?;
-        let hands = Hands { target, connection: &connection, world, deadline };
-        let hello = hands.finish(hands.introduce(watch, address).await)?;
+        let connection = connect(target, watch, on_push, address).await?;
+        let handshaker = Handshaker { target, connection: &connection, runtime, deadline };
+        let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
         Ok((connection, hello))
     };
-    first(world, addresses(target).await?.into_iter().map(attempt).collect()).await
+    first_ok(runtime, resolve(target).await?.into_iter().map(attempt).collect()).await
 }
 
 /// Connects to a sentinel, whose announcements go to `on_push`.
@@ -86,7 +86,7 @@ pub(crate) async fn open_sentinel(
     deadline: Instant,
 ) -> Result<Arc<Connection>, Error> {
     let target = &target.with_current_login(true).await;
-    let (connection, hello) = introduce(target, watch, on_push, deadline).await?;
+    let (connection, hello) = open_authenticated(target, watch, on_push, deadline).await?;
     let mode = hello.as_ref().and_then(|hello| hello_field(hello, "mode"));
     if mode.is_some_and(|mode| mode != "sentinel") {
         return Err(Error::config(format!(
@@ -95,31 +95,32 @@ pub(crate) async fn open_sentinel(
         )));
     }
     if hello.is_some() {
-        let hands = Hands { target, connection: &connection, world: &watch.world, deadline };
-        hands.finish(hands.subscribe("+switch-master").await)?;
+        let handshaker =
+            Handshaker { target, connection: &connection, runtime: &watch.runtime, deadline };
+        handshaker.close_on_error(handshaker.subscribe("+switch-master").await)?;
     }
     Ok(connection)
 }
 
-async fn attach(
+async fn connect(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
     on_push: &OnPush,
     address: Option<SocketAddr>,
 ) -> Result<Arc<Connection>, Error> {
     let opened = socket::open(target, address).await;
-    let socket = opened.map_err(|error| unopened(error).at_connect(target))?;
+    let socket = opened.map_err(|error| connect_error(error).while_connecting(target))?;
     // A user-provided stream must not be used outside its own task.
-    let shared_socket = !matches!(target.address, Address::Given(_));
+    let shared_socket = !matches!(target.address, Address::Custom(_));
     Ok(Connection::new(socket, Arc::clone(watch), shared_socket, Arc::clone(on_push)))
 }
 
-async fn addresses(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
-    socket::addresses(target).await.map_err(|error| unopened(error).at_connect(target))
+async fn resolve(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
+    socket::resolve(target).await.map_err(|error| connect_error(error).while_connecting(target))
 }
 
 /// Returns the first successful attempt. An unresponsive address does not hold up the next.
-async fn first<T, F>(world: &World, attempts: Vec<F>) -> Result<T, Error>
+async fn first_ok<T, F>(runtime: &World, attempts: Vec<F>) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
@@ -131,15 +132,15 @@ where
         }
     };
     let attempts: Vec<_> = attempts.into_iter().map(attempt).collect();
-    let none = || Err(Error::unavailable("the host has no address"));
-    dial::first_success(world, attempts).await.unwrap_or_else(none)?
+    let no_address = || Err(Error::unavailable("the host has no address"));
+    dial::first_success(runtime, attempts).await.unwrap_or_else(no_address)?
 }
 
-fn unopened(error: io::Error) -> CommandError {
-    CommandError::Unopened(Arc::new(error))
+fn connect_error(error: io::Error) -> CommandError {
+    CommandError::Connect(Arc::new(error))
 }
 
-fn message(push: PushInfo) -> Option<Vec<u8>> {
+fn message_payload(push: PushInfo) -> Option<Vec<u8>> {
     let PushInfo { kind: PushKind::Message, data } = push else { return None };
     match data.into_iter().nth(1)? {
         Value::BulkString(message) => Some(message),
@@ -147,15 +148,15 @@ fn message(push: PushInfo) -> Option<Vec<u8>> {
     }
 }
 
-struct Hands<'a> {
+struct Handshaker<'a> {
     target: &'a Target,
     connection: &'a Arc<Connection>,
-    world: &'a World,
+    runtime: &'a World,
     deadline: Instant,
 }
 
-impl Hands<'_> {
-    async fn shake(
+impl Handshaker<'_> {
+    async fn run(
         &self,
         hello: Option<Reply>,
         subscriber: Option<&Subscriber>,
@@ -166,33 +167,33 @@ impl Hands<'_> {
         requests.extend(ALL.iter().map(|script| command(&["SCRIPT", "LOAD", script.source])));
         requests.push(command(&["COMMAND", "INFO", "DELIFEQ", "DELEX"]));
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
-        let mut answers = self.ask(&requests).await?;
+        let mut results = self.send(&requests).await?;
         // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
-        let selected = answers.pop().unwrap_or(Reply::Nil);
+        let selected = results.pop().unwrap_or(Reply::Nil);
         if matches!(selected, Reply::Error(..)) && self.target.db != 0 {
-            return Err(self.no_database(selected));
+            return Err(self.select_error(selected));
         }
         // Servers without these commands always release by script.
-        if let Some(Reply::List(known)) = answers.pop() {
-            let commands = known.iter().zip([DeleteIfEqual::DelIfEq, DeleteIfEqual::DelEx]);
-            let found = commands.into_iter().find(|(known, _)| matches!(known, Reply::List(_)));
-            found.into_iter().for_each(|(_, command)| self.connection.set_delete(command));
+        if let Some(Reply::List(infos)) = results.pop() {
+            let commands = infos.iter().zip([DeleteIfEqual::DelIfEq, DeleteIfEqual::DelEx]);
+            let found = commands.into_iter().find(|(info, _)| matches!(info, Reply::List(_)));
+            found.into_iter().for_each(|(_, command)| self.connection.set_delete_command(command));
         }
-        check_version(version.as_deref().or(info_field(&answers[0], "redis_version").as_deref()))?;
-        info_field(&answers[0], "run_id").into_iter().for_each(|run| self.connection.set_run(run));
-        let raises = !self.target.in_cluster && !self.target.read_only;
-        let counter = if raises { Some(self.raise_counter().await?) } else { None };
+        check_version(version.as_deref().or(info_field(&results[0], "redis_version").as_deref()))?;
+        info_field(&results[0], "run_id").into_iter().for_each(|id| self.connection.set_run_id(id));
+        let should_raise = !self.target.in_cluster && !self.target.read_only;
+        let counter = if should_raise { Some(self.raise_counter().await?) } else { None };
         let subscribed = match subscriber {
             Some(subscriber) if hello.is_some() => self.subscribe(&subscriber.channel).await?,
             _ => false,
         };
         self.connection.set_subscribed(subscribed);
-        Ok(Handshake { counter, subscribed, warnings: warnings(&answers[1]) })
+        Ok(Handshake { counter, subscribed, warnings: eviction_warnings(&results[1]) })
     }
 
     /// Authenticates, and switches to RESP3 if the server supports it, since messages need it.
     /// Returns the server's reply in that case.
-    async fn introduce(
+    async fn authenticate(
         &self,
         watch: &Arc<DeadlineWatch>,
         address: Option<SocketAddr>,
@@ -203,36 +204,38 @@ impl Hands<'_> {
         if let Some(password) = password {
             hello.arg("AUTH").arg(user.as_deref().unwrap_or("default")).arg(password);
         }
-        let answer = match self.ask(&[hello]).await {
+        let reply = match self.send(&[hello]).await {
             Err(CommandError::Unknown) if self.closes_on_hello(watch, address).await => {
                 return Err(CommandError::ClosesOnHello);
             }
-            answers => answers?.remove(0),
+            results => results?.remove(0),
         };
         let mut rest = vec![command(&["CLIENT", "SETNAME", "leasehold"])];
-        match answer {
+        match reply {
             // A proxy such as Envoy replies NOAUTH to all but AUTH, even to HELLO with a password.
             Reply::Error(code, detail)
-                if MENDED_BY_NO_PROTOCOL.contains(&code.as_str())
+                if FATAL_HELLO_ERRORS.contains(&code.as_str())
                     || code == "NOAUTH" && password.is_none()
                     || detail.starts_with("max number of clients") =>
             {
-                Err(CommandError::Refused { code, detail, what: "HELLO" })
+                Err(CommandError::Rejected { code, detail, name: "HELLO" })
             }
             // A proxy that does not know HELLO may still support locks.
             Reply::Error(..) => {
-                let words =
+                let args =
                     ["AUTH"].into_iter().chain(user.as_deref()).chain(password).collect::<Vec<_>>();
-                rest.extend(password.map(|_| command(&words)));
-                let answers = self.ask(&rest).await?;
-                match answers.into_iter().nth(1) {
-                    Some(refusal @ Reply::Error(..)) => Err(CommandError::refused(refusal, "AUTH")),
+                rest.extend(password.map(|_| command(&args)));
+                let results = self.send(&rest).await?;
+                match results.into_iter().nth(1) {
+                    Some(rejection @ Reply::Error(..)) => {
+                        Err(CommandError::rejected(rejection, "AUTH"))
+                    }
                     _ => Ok(None),
                 }
             }
-            answer => {
-                self.ask(&rest).await?;
-                Ok(Some(answer))
+            reply => {
+                self.send(&rest).await?;
+                Ok(Some(reply))
             }
         }
     }
@@ -244,13 +247,13 @@ impl Hands<'_> {
         watch: &Arc<DeadlineWatch>,
         address: Option<SocketAddr>,
     ) -> bool {
-        if self.connection.is_garbled() || self.world.now() >= self.deadline {
+        if self.connection.is_garbled() || self.runtime.now() >= self.deadline {
             return false;
         }
         let on_push: OnPush = Arc::new(|_| {});
-        let Ok(second) = attach(self.target, watch, &on_push, address).await else { return false };
-        let ask = |words| second.request(&[command(words)], self.deadline);
-        ask(&["PING"]).await.is_ok() && ask(&["HELLO", "3"]).await.is_err()
+        let Ok(second) = connect(self.target, watch, &on_push, address).await else { return false };
+        let probe = |args| second.request(&[command(args)], self.deadline);
+        probe(&["PING"]).await.is_ok() && probe(&["HELLO", "3"]).await.is_err()
     }
 
     /// Rejects a server of the wrong kind. A sentinel has no locks. A Cluster node accepts `SET`,
@@ -262,22 +265,22 @@ impl Hands<'_> {
         }
         if self.target.in_cluster {
             let is_node = mode.is_none_or(|mode| mode == "cluster");
-            return if is_node { Ok(()) } else { Err(CommandError::NoCluster) };
+            return if is_node { Ok(()) } else { Err(CommandError::NotCluster) };
         }
         // Other clients detect a replica on their first write. It may lack the latest locks.
         let role = hello.and_then(|hello| hello_field(hello, "role"));
         if self.target.read_only && role.as_deref() == Some("replica") {
             let (code, detail) = ("READONLY".to_owned(), String::new());
-            return Err(CommandError::Refused { code, detail, what: "HELLO" });
+            return Err(CommandError::Rejected { code, detail, name: "HELLO" });
         }
         let space = &self.target.space;
         // A prefix with a hash tag puts all keys into one slot.
         let one_slot = slot(space.counter()) == slot(&space.clients());
         if !one_slot && mode.as_deref() == Some("cluster") {
-            return Err(CommandError::Refused {
+            return Err(CommandError::Rejected {
                 code: "MOVED".to_owned(),
                 detail: String::new(),
-                what: "HELLO",
+                name: "HELLO",
             });
         }
         Ok(())
@@ -288,62 +291,63 @@ impl Hands<'_> {
         let space = &self.target.space;
         let calls: Vec<Call> =
             [raise(space.counter())].into_iter().chain(probe::shards(space)).collect();
-        let mut probes = self.call(&calls).await?;
+        let mut probes = self.eval_all(&calls).await?;
         let raised = match probes.remove(0) {
-            refusal @ Reply::Error(..) => {
-                return Err(CommandError::refused(refusal, calls[0].script.name));
+            rejection @ Reply::Error(..) => {
+                return Err(CommandError::rejected(rejection, calls[0].script.name));
             }
-            answer => counter(answer)?,
+            reply => counter(reply)?,
         };
-        if shards::check(probes, raised).is_ok() {
+        if shards::check_probes(probes, raised).is_ok() {
             return Ok(raised);
         }
         // A proxy may reorder a pipeline, or a flush may have happened in between. So retry the
         // probes once the counter is known to be written.
-        let again = counter(self.call(&calls[..1]).await?.remove(0))?;
-        shards::check(self.call(&calls[1..]).await?, again).map(|()| again.max(raised))
+        let second = counter(self.eval_all(&calls[..1]).await?.remove(0))?;
+        shards::check_probes(self.eval_all(&calls[1..]).await?, second).map(|()| second.max(raised))
     }
 
     /// Calls scripts in one round trip, or in two if the server has not loaded them.
-    async fn call(&self, calls: &[Call]) -> Result<Vec<Reply>, CommandError> {
-        let commands = |whole| calls.iter().map(|call| eval(call, whole)).collect::<Vec<_>>();
-        let answers = self.ask(&commands(false)).await?;
+    async fn eval_all(&self, calls: &[Call]) -> Result<Vec<Reply>, CommandError> {
+        let commands =
+            |by_source| calls.iter().map(|call| eval_cmd(call, by_source)).collect::<Vec<_>>();
+        let results = self.send(&commands(false)).await?;
         let is_unknown =
             |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "NOSCRIPT");
-        if answers.iter().any(is_unknown) { self.ask(&commands(true)).await } else { Ok(answers) }
+        if results.iter().any(is_unknown) { self.send(&commands(true)).await } else { Ok(results) }
     }
 
     /// Returns false if the server rejects it. Waiters then find their grants by polling.
     async fn subscribe(&self, channel: &str) -> Result<bool, CommandError> {
-        Ok(!matches!(self.ask(&[command(&["SUBSCRIBE", channel])]).await?[..], [Reply::Error(..)]))
+        Ok(!matches!(self.send(&[command(&["SUBSCRIBE", channel])]).await?[..], [Reply::Error(..)]))
     }
 
-    async fn ask(&self, commands: &[Cmd]) -> Result<Vec<Reply>, CommandError> {
-        replies(self.connection.request(commands, self.deadline).await)
+    async fn send(&self, commands: &[Cmd]) -> Result<Vec<Reply>, CommandError> {
+        to_replies(self.connection.request(commands, self.deadline).await)
     }
 
-    fn no_database(&self, refusal: Reply) -> CommandError {
-        match CommandError::refused(refusal, "SELECT") {
-            CommandError::Refused { code, .. } if code == "ERR" => {
+    fn select_error(&self, rejection: Reply) -> CommandError {
+        match CommandError::rejected(rejection, "SELECT") {
+            CommandError::Rejected { code, .. } if code == "ERR" => {
                 CommandError::NoDatabase(self.target.db)
             }
             error => error,
         }
     }
 
-    fn finish<T>(&self, result: Result<T, CommandError>) -> Result<T, Error> {
+    fn close_on_error<T>(&self, result: Result<T, CommandError>) -> Result<T, Error> {
         result.map_err(|error| {
             let is_garbled = self.connection.is_garbled();
             self.connection.close();
             let error = if is_garbled { CommandError::NotRedis } else { error };
-            error.at_connect(self.target)
+            error.while_connecting(self.target)
         })
     }
 }
 
-fn command(words: &[&str]) -> Cmd {
-    let mut command = cmd(words[0]);
-    command.arg(&words[1..]);
+fn command(args: &[&str]) -> Cmd {
+    let mut command = cmd(args[0]);
+    command.arg(&args[1..]);
     command
 }
 
@@ -352,7 +356,7 @@ pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
     let version = version.unwrap_or_default();
     let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
     let Some(major) = numbers.next() else { return Ok(()) };
-    if (major, numbers.next().unwrap_or(0)) < OLDEST {
+    if (major, numbers.next().unwrap_or(0)) < MIN_VERSION {
         return Err(CommandError::TooOld(version.to_owned()));
     }
     Ok(())
@@ -375,7 +379,7 @@ fn info_field(reply: &Reply, field: &str) -> Option<String> {
     lines.find(|(name, _)| *name == field).map(|(_, value)| value.trim().to_owned())
 }
 
-fn warnings(memory: &Reply) -> Vec<String> {
+fn eviction_warnings(memory: &Reply) -> Vec<String> {
     let limit =
         info_field(memory, "maxmemory").and_then(|limit| limit.parse::<u64>().ok()).unwrap_or(0);
     let policy = info_field(memory, "maxmemory_policy").unwrap_or_default();

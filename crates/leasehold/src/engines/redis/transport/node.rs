@@ -24,7 +24,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// The timeout of each handshake step, and of each request without a deadline of its own.
-pub(crate) const CONNECT: Duration = Duration::from_secs(2);
+pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -33,13 +33,13 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) enum News {
+pub(crate) enum NodeEvent {
     /// The driver's connection is up, for the first time or after a reconnect.
     Connected(Arc<Node>, Handshake),
     Message(Vec<u8>),
 }
 
-pub(crate) type Listener = Arc<dyn Fn(News) + Send + Sync>;
+pub(crate) type Listener = Arc<dyn Fn(NodeEvent) + Send + Sync>;
 
 #[derive(Clone)]
 pub(crate) struct Subscriber {
@@ -49,30 +49,30 @@ pub(crate) struct Subscriber {
 
 /// The client state that all its nodes share.
 #[derive(Clone)]
-pub(crate) struct ClientEnd {
-    pub(crate) world: World,
+pub(crate) struct ClientContext {
+    pub(crate) runtime: World,
     pub(crate) subscriber: Subscriber,
     /// The runtime that connected, if there was one.
-    pub(crate) home: Option<CallerRuntime>,
+    pub(crate) caller_runtime: Option<CallerRuntime>,
     /// True once any server has accepted this client.
-    pub(crate) has_worked: Arc<AtomicBool>,
+    pub(crate) has_connected: Arc<AtomicBool>,
     /// Notified when a server may have been replaced, for example after a disconnect.
-    pub(crate) outdated: Arc<Notify>,
+    pub(crate) topology_stale: Arc<Notify>,
 }
 
 pub(crate) struct Node {
     pub(crate) target: Target,
-    pub(crate) world: World,
+    pub(crate) runtime: World,
     subscriber: Subscriber,
-    home: Option<CallerRuntime>,
-    has_worked: Arc<AtomicBool>,
-    outdated: Arc<Notify>,
+    caller_runtime: Option<CallerRuntime>,
+    has_connected: Arc<AtomicBool>,
+    topology_stale: Arc<Notify>,
     links: Mutex<Links>,
     /// Held while a connection is opened on demand.
     opening: tokio::sync::Mutex<()>,
     closed: CancellationToken,
     pub(crate) confirmations: Arc<Confirmations>,
-    moved: Arc<Notify>,
+    primary_moved: Arc<Notify>,
     watch: Arc<DeadlineWatch>,
 }
 
@@ -87,8 +87,8 @@ struct Links {
 }
 
 impl Links {
-    fn of(&self, side: Side) -> Option<&Link> {
-        self.open[side as usize].as_ref()
+    fn get(&self, kind: ConnKind) -> Option<&Link> {
+        self.open[kind as usize].as_ref()
     }
 
     fn connections(&self) -> Vec<Arc<Connection>> {
@@ -103,13 +103,13 @@ struct Link {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum ConnKind {
     Caller,
     Driver,
     /// For `WAIT`, which blocks the connection. Opened only for durable locks.
-    Waits,
+    Durability,
     /// For `list` and client tracking, since servers limit a subscriber's output buffer.
-    Looks,
+    Read,
 }
 
 enum ConnectFailure {
@@ -119,119 +119,123 @@ enum ConnectFailure {
 }
 
 impl Node {
-    pub(crate) fn new(target: Target, client: ClientEnd) -> Arc<Node> {
-        let ClientEnd { world, subscriber, home, has_worked, outdated } = client;
+    pub(crate) fn new(target: Target, client: ClientContext) -> Arc<Node> {
+        let ClientContext { runtime, subscriber, caller_runtime, has_connected, topology_stale } =
+            client;
         Arc::new(Node {
             target,
-            watch: DeadlineWatch::new(world.clone()),
-            world,
+            watch: DeadlineWatch::new(runtime.clone()),
+            runtime,
             subscriber,
-            home,
-            has_worked,
-            outdated,
+            caller_runtime,
+            has_connected,
+            topology_stale,
             links: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             closed: CancellationToken::new(),
             confirmations: Arc::default(),
-            moved: Arc::default(),
+            primary_moved: Arc::default(),
         })
     }
 
     /// Opens both connections, and reconnects in the background after later disconnects. Fails if
     /// the first attempt to open the driver's connection fails.
     pub(crate) async fn connect(self: &Arc<Node>) -> Result<(), Error> {
-        self.watch();
-        self.start(Side::Driver, false).await?;
-        if self.home.is_some() {
+        self.spawn_watchers();
+        self.spawn_connection(ConnKind::Driver, false).await?;
+        if self.caller_runtime.is_some() {
             // Without the caller's connection, all requests use the driver's.
-            let _ = self.start(Side::Caller, true).await;
+            let _ = self.spawn_connection(ConnKind::Caller, true).await;
         }
         Ok(())
     }
 
     /// Like [`Node::connect`], but keeps retrying after it has returned an error.
     pub(crate) async fn keep_connected(self: &Arc<Node>) -> Result<(), Error> {
-        self.watch();
-        if self.home.is_some() {
-            drop(self.start(Side::Caller, true));
+        self.spawn_watchers();
+        if self.caller_runtime.is_some() {
+            drop(self.spawn_connection(ConnKind::Caller, true));
         }
-        self.start(Side::Driver, true).await
+        self.spawn_connection(ConnKind::Driver, true).await
     }
 
-    fn watch(self: &Arc<Node>) {
-        self.world.spawn(watch_deadlines(Arc::downgrade(self), Arc::clone(&self.watch)));
-        if let Address::Primary(sentinels) = &self.target.address {
+    fn spawn_watchers(self: &Arc<Node>) {
+        self.runtime.spawn(watch_deadlines(Arc::downgrade(self), Arc::clone(&self.watch)));
+        if let Address::Sentinel(sentinels) = &self.target.address {
             let (sentinels, watch) = (Arc::clone(sentinels), Arc::clone(&self.watch));
-            self.world.spawn(sentinel::follow(Arc::downgrade(self), sentinels, watch));
+            self.runtime.spawn(sentinel::follow(Arc::downgrade(self), sentinels, watch));
         }
     }
 
     /// Spawns the task that keeps a connection up, and returns the result of its first attempt. If
     /// that fails, the task continues only with `retry_forever`.
-    fn start(
+    fn spawn_connection(
         self: &Arc<Node>,
-        side: Side,
-        stubborn: bool,
+        kind: ConnKind,
+        retry_forever: bool,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (told, first) = oneshot::channel();
-        self.world.spawn(keep(Arc::downgrade(self), side, stubborn, told));
+        let (sender, result) = oneshot::channel();
+        self.runtime.spawn(maintain_connection(Arc::downgrade(self), kind, retry_forever, sender));
         async {
-            first.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
+            result.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
         }
     }
 
     /// Returns the caller's connection if a task there awaits the reply, otherwise the driver's.
     pub(crate) fn connection(&self, awaited: bool) -> Result<Arc<Connection>, Error> {
-        if awaited && self.is_home() {
+        if awaited && self.is_on_caller_runtime() {
             let links = self.links.locked();
-            let caller = links.of(Side::Caller).filter(|link| !link.connection.is_closed());
+            let caller = links.get(ConnKind::Caller).filter(|link| !link.connection.is_closed());
             if let Some(caller) = caller.filter(|_| !self.is_closed()) {
                 return Ok(Arc::clone(&caller.connection));
             }
         }
-        self.driver()
+        self.driver_conn()
     }
 
-    pub(crate) fn driver(&self) -> Result<Arc<Connection>, Error> {
+    pub(crate) fn driver_conn(&self) -> Result<Arc<Connection>, Error> {
         if self.is_closed() {
             return Err(Error::unavailable("the engine is closed"));
         }
         let links = self.links.locked();
-        match links.of(Side::Driver) {
+        match links.get(ConnKind::Driver) {
             Some(link) if !link.connection.is_closed() => Ok(Arc::clone(&link.connection)),
             link => Err(links.error.clone().unwrap_or_else(|| {
-                let why = link.and_then(|link| link.connection.why_closed());
-                Error::unavailable(why.unwrap_or("there is currently no connection"))
+                let reason = link.and_then(|link| link.connection.close_reason());
+                Error::unavailable(reason.unwrap_or("there is currently no connection"))
             })),
         }
     }
 
     /// Returns the connection for bulk reads. Fails immediately if the server is known to be down.
-    pub(crate) async fn for_looks(self: &Arc<Node>) -> Result<Arc<Connection>, Error> {
-        self.driver()?;
-        self.on_demand(Side::Looks).await
+    pub(crate) async fn read_connection(self: &Arc<Node>) -> Result<Arc<Connection>, Error> {
+        self.driver_conn()?;
+        self.lazy_conn(ConnKind::Read).await
     }
 
     /// Returns a connection that is opened on first use. The handshake continues if the caller
     /// times out, so that the next request to a distant server finds it complete.
-    pub(crate) async fn on_demand(self: &Arc<Node>, side: Side) -> Result<Arc<Connection>, Error> {
+    pub(crate) async fn lazy_conn(
+        self: &Arc<Node>,
+        kind: ConnKind,
+    ) -> Result<Arc<Connection>, Error> {
         let node = Arc::clone(self);
         let opened =
-            self.world.spawn_with_output(async move { node.open_if_closed(side).await }).await;
+            self.runtime.spawn_with_output(async move { node.open_if_closed(kind).await }).await;
         opened.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }
 
-    async fn open_if_closed(&self, side: Side) -> Result<Arc<Connection>, Error> {
+    async fn open_if_closed(&self, kind: ConnKind) -> Result<Arc<Connection>, Error> {
         // Many tasks may need it at the same time.
-        let _turn = self.opening.lock().await;
-        let existing = self.links.locked().of(side).map(|link| Arc::clone(&link.connection));
+        let _guard = self.opening.lock().await;
+        let existing = self.links.locked().get(kind).map(|link| Arc::clone(&link.connection));
         if let Some(existing) = existing.filter(|connection| !connection.is_closed()) {
             return Ok(existing);
         }
-        match self.open(side).await {
+        match self.open(kind).await {
             Ok((link, _)) => {
                 let connection = Arc::clone(&link.connection);
-                self.install(side, link);
+                self.install(kind, link);
                 Ok(connection)
             }
             Err(ConnectFailure::Error(error)) => Err(error),
@@ -241,8 +245,8 @@ impl Node {
         }
     }
 
-    fn is_home(&self) -> bool {
-        self.home.as_ref().is_some_and(CallerRuntime::is_current)
+    fn is_on_caller_runtime(&self) -> bool {
+        self.caller_runtime.as_ref().is_some_and(CallerRuntime::is_current)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -258,7 +262,7 @@ impl Node {
     }
 
     /// Aborts each connection to a server other than `primary`, and reconnects immediately.
-    pub(crate) fn leave_all_but(&self, primary: &Address) {
+    pub(crate) fn switch_primary(&self, primary: &Address) {
         let primary = format!("{primary:?}");
         let (mut links, mut old) = (self.links.locked(), Vec::new());
         for link in links.open.iter_mut().flatten().filter(|link| link.server != primary) {
@@ -268,54 +272,54 @@ impl Node {
         }
         drop(links);
         if !old.is_empty() {
-            old.iter().for_each(|connection| connection.abandon());
-            self.moved.notify_waiters();
+            old.iter().for_each(|connection| connection.abort());
+            self.primary_moved.notify_waiters();
         }
     }
 
     /// Aborts all connections once one has stalled, except those that are certainly alive. Whatever
     /// stalled one has most likely stalled the others, and the next request would only find out
     /// after its own deadline. Returns when to check again.
-    fn close_silent(&self, now: Instant) -> Option<Instant> {
+    fn close_stalled(&self, now: Instant) -> Option<Instant> {
         // Clear the flag before checking, so that a request sent afterwards starts the next check.
-        self.watch.looks.store(false, Ordering::Release);
+        self.watch.is_active.store(false, Ordering::Release);
         let connections = self.links.locked().connections();
-        let silent: Vec<bool> =
-            connections.iter().map(|connection| connection.is_silent(now)).collect();
-        if silent.contains(&true) {
-            let suspects = connections.iter().zip(silent);
+        let stalled: Vec<bool> =
+            connections.iter().map(|connection| connection.is_stalled(now)).collect();
+        if stalled.contains(&true) {
+            let suspects = connections.iter().zip(stalled);
             suspects
-                .filter(|(connection, silent)| {
-                    *silent || connection.is_quiet(now, MAX_CHECK_INTERVAL)
+                .filter(|(connection, stalled)| {
+                    *stalled || connection.is_idle(now, MAX_CHECK_INTERVAL)
                 })
-                .for_each(|(connection, _)| connection.abandon());
+                .for_each(|(connection, _)| connection.abort());
         }
         let next = connections.iter().filter_map(|connection| connection.next_deadline()).min()?;
-        self.watch.looks.store(true, Ordering::Release);
+        self.watch.is_active.store(true, Ordering::Release);
         Some(next.clamp(now + MIN_CHECK_INTERVAL, now + MAX_CHECK_INTERVAL))
     }
 
     /// Resolves the server's current address, through the sentinels if there are any.
     async fn locate(&self) -> Result<Target, ConnectFailure> {
-        let Address::Primary(sentinels) = &self.target.address else {
+        let Address::Sentinel(sentinels) = &self.target.address else {
             return Ok(self.target.clone());
         };
-        let located = sentinels.locate(&self.watch).await;
+        let located = sentinels.find_primary(&self.watch).await;
         let address = located.map_err(ConnectFailure::Error)?;
         Ok(Target { address, ..self.target.clone() })
     }
 
-    async fn open(&self, side: Side) -> Result<(Link, Handshake), ConnectFailure> {
+    async fn open(&self, kind: ConnKind) -> Result<(Link, Handshake), ConnectFailure> {
         let opened = async {
             let target = self.locate().await?;
             let server = format!("{:?}", target.address);
-            let (connection, handshake) = self.shake_hands(side, target).await?;
+            let (connection, handshake) = self.run_handshake(kind, target).await?;
             Ok((Link { connection, server }, handshake))
         };
         opened.await.map_err(|failure| match failure {
             // The URL has worked before, so only a permission error is permanent.
             ConnectFailure::Error(error)
-                if self.has_worked.load(Ordering::Relaxed)
+                if self.has_connected.load(Ordering::Relaxed)
                     && matches!(error.kind(), ErrorKind::Config | ErrorKind::Unsupported) =>
             {
                 ConnectFailure::Error(Error::unavailable(error.to_string()))
@@ -324,47 +328,47 @@ impl Node {
         })
     }
 
-    async fn shake_hands(
+    async fn run_handshake(
         &self,
-        side: Side,
+        kind: ConnKind,
         target: Target,
     ) -> Result<(Arc<Connection>, Handshake), ConnectFailure> {
-        let started = self.world.now();
+        let started = self.runtime.now();
         let deadline = started + dial::MAX_CONNECT_DURATION;
-        let (late, watch) = (late_error(&target), Arc::clone(&self.watch));
+        let (timed_out, watch) = (timeout_error(&target), Arc::clone(&self.watch));
         let subscriber =
-            matches!(side, Side::Caller | Side::Driver).then(|| self.subscriber.clone());
+            matches!(kind, ConnKind::Caller | ConnKind::Driver).then(|| self.subscriber.clone());
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
-        let Some(home) = self.home.as_ref().filter(|_| side == Side::Caller) else {
-            let opened = dial::with_stall_timeout(&self.world, CONNECT, opening).await;
-            let opened = opened.unwrap_or(Err(late)).map_err(ConnectFailure::Error)?;
-            self.links.locked().handshake_duration = self.world.now().since(started);
+        let Some(caller) = self.caller_runtime.as_ref().filter(|_| kind == ConnKind::Caller) else {
+            let opened = dial::with_stall_timeout(&self.runtime, IO_TIMEOUT, opening).await;
+            let opened = opened.unwrap_or(Err(timed_out)).map_err(ConnectFailure::Error)?;
+            self.links.locked().handshake_duration = self.runtime.now().since(started);
             return Ok(opened);
         };
         // The caller's runtime may be blocked or have no timers, so the timeout runs here.
-        let deadline = started + CONNECT + self.links.locked().handshake_duration;
+        let deadline = started + IO_TIMEOUT + self.links.locked().handshake_duration;
         let (opening, handle) = abortable(opening);
-        let mut task = home.spawn_with_output(opening);
-        match self.world.until(deadline, &mut task).await {
+        let mut task = caller.spawn_with_output(opening);
+        match self.runtime.until(deadline, &mut task).await {
             Some(Ok(Ok(opened))) => opened.map_err(ConnectFailure::Error),
             Some(_) => Err(ConnectFailure::RuntimeEnded),
             None => {
                 handle.abort();
                 // If nothing polls that runtime, another attempt would only wait there too.
                 select(task, pin!(self.closed.cancelled())).await;
-                Err(ConnectFailure::Error(late))
+                Err(ConnectFailure::Error(timed_out))
             }
         }
     }
 
-    fn install(&self, side: Side, link: Link) {
+    fn install(&self, kind: ConnKind, link: Link) {
         let connection = Arc::clone(&link.connection);
         let mut links = self.links.locked();
-        links.open[side as usize] = Some(link);
-        if side == Side::Driver {
+        links.open[kind as usize] = Some(link);
+        if kind == ConnKind::Driver {
             links.error = None;
-            self.has_worked.store(true, Ordering::Relaxed);
+            self.has_connected.store(true, Ordering::Relaxed);
         }
         drop(links);
         // The engine may have been closed during the handshake.
@@ -375,16 +379,16 @@ impl Node {
 
     /// Publishes an empty message to this client. If the server still has connections that this
     /// client closed during a partition, it writes to them, gets a reset, and drops them.
-    fn evict_abandoned(&self, connection: &Connection) {
+    fn evict_stale_connections(&self, connection: &Connection) {
         let publish = cmd("PUBLISH").arg(&self.subscriber.channel).arg("").clone();
-        drop(connection.request(&[publish], self.world.now() + CONNECT));
+        drop(connection.request(&[publish], self.runtime.now() + IO_TIMEOUT));
     }
 
     /// Exponential backoff with jitter, so that clients do not reconnect in lockstep.
-    fn back_off(&self, failures: u32) -> Duration {
-        let whole = (MIN_BACKOFF * 2u32.saturating_pow(failures.min(10))).min(MAX_BACKOFF);
-        let spread = u64::try_from(whole.as_micros() / 2).unwrap_or(1).max(1);
-        whole / 2 + Duration::from_micros(self.world.random() % spread)
+    fn reconnect_delay(&self, failures: u32) -> Duration {
+        let delay = (MIN_BACKOFF * 2u32.saturating_pow(failures.min(10))).min(MAX_BACKOFF);
+        let jitter = u64::try_from(delay.as_micros() / 2).unwrap_or(1).max(1);
+        delay / 2 + Duration::from_micros(self.runtime.random() % jitter)
     }
 }
 
@@ -401,17 +405,17 @@ impl fmt::Debug for Node {
 }
 
 /// Keeps one connection up until the node is closed, and reports the first attempt's result.
-async fn keep(
+async fn maintain_connection(
     weak: Weak<Node>,
-    side: Side,
-    stubborn: bool,
-    first: oneshot::Sender<Result<(), Error>>,
+    kind: ConnKind,
+    retry_forever: bool,
+    first_result: oneshot::Sender<Result<(), Error>>,
 ) {
-    let (mut first, mut failures) = (Some(first), 0);
+    let (mut report, mut failures) = (Some(first_result), 0);
     while let Some(node) = weak.upgrade().filter(|node| !node.is_closed()) {
-        let (world, closed, moved) =
-            (node.world.clone(), node.closed.clone(), Arc::clone(&node.moved));
-        let opened = match select(pin!(node.open(side)), pin!(moved.notified())).await {
+        let (runtime, closed, primary_moved) =
+            (node.runtime.clone(), node.closed.clone(), Arc::clone(&node.primary_moved));
+        let opened = match select(pin!(node.open(kind)), pin!(primary_moved.notified())).await {
             Either::Left((opened, _)) => opened,
             Either::Right(_) => continue,
         };
@@ -419,34 +423,34 @@ async fn keep(
             Ok((link, handshake)) => {
                 failures = 0;
                 let connection = Arc::clone(&link.connection);
-                node.install(side, link);
-                if side == Side::Driver {
-                    if first.is_none() && handshake.subscribed {
-                        node.evict_abandoned(&connection);
+                node.install(kind, link);
+                if kind == ConnKind::Driver {
+                    if report.is_none() && handshake.subscribed {
+                        node.evict_stale_connections(&connection);
                     }
-                    (node.subscriber.listener)(News::Connected(Arc::clone(&node), handshake));
+                    (node.subscriber.listener)(NodeEvent::Connected(Arc::clone(&node), handshake));
                 }
-                first.take().map(|first| first.send(Ok(())));
-                let outdated = Arc::clone(&node.outdated);
+                report.take().map(|tx| tx.send(Ok(())));
+                let topology_stale = Arc::clone(&node.topology_stale);
                 drop(node);
-                select(pin!(connection.ended()), pin!(closed.cancelled())).await;
-                outdated.notify_one();
+                select(pin!(connection.closed()), pin!(closed.cancelled())).await;
+                topology_stale.notify_one();
             }
             Err(ConnectFailure::RuntimeEnded) => return,
             Err(ConnectFailure::Error(error)) => {
                 failures += 1;
-                if side == Side::Driver {
+                if kind == ConnKind::Driver {
                     node.links.locked().error = Some(error.clone());
                 }
-                let is_first = first.take().map(|first| first.send(Err(error))).is_some();
-                if is_first && !stubborn {
+                let is_first = report.take().map(|tx| tx.send(Err(error))).is_some();
+                if is_first && !retry_forever {
                     return;
                 }
             }
         }
-        let pause = weak.upgrade().map(|node| node.back_off(failures)).unwrap_or_default();
-        let waits = pin!(world.sleep(pause));
-        select(select(waits, pin!(moved.notified())), pin!(closed.cancelled())).await;
+        let delay = weak.upgrade().map(|node| node.reconnect_delay(failures)).unwrap_or_default();
+        let sleep = pin!(runtime.sleep(delay));
+        select(select(sleep, pin!(primary_moved.notified())), pin!(closed.cancelled())).await;
     }
 }
 
@@ -454,9 +458,10 @@ async fn keep(
 async fn watch_deadlines(weak: Weak<Node>, watch: Arc<DeadlineWatch>) {
     loop {
         watch.wake.notified().await;
-        while let Some(next) = weak.upgrade().and_then(|node| node.close_silent(watch.world.now()))
+        while let Some(next) =
+            weak.upgrade().and_then(|node| node.close_stalled(watch.runtime.now()))
         {
-            watch.world.sleep_until(next).await;
+            watch.runtime.sleep_until(next).await;
         }
         if weak.upgrade().is_none_or(|node| node.is_closed()) {
             return;
@@ -464,7 +469,7 @@ async fn watch_deadlines(weak: Weak<Node>, watch: Arc<DeadlineWatch>) {
     }
 }
 
-pub(crate) fn late_error(target: &Target) -> Error {
+pub(crate) fn timeout_error(target: &Target) -> Error {
     // A server without TLS reads the TLS handshake as the beginning of a long command, and waits
     // for the rest.
     let hint = match target.address {

@@ -1,10 +1,10 @@
 //! Redis Sentinel: finds the current primary, and follows failovers.
 
-use super::config::{Address, Hosts, RedisOptions, Secret, Target, decoded};
+use super::config::{Address, Hosts, RedisOptions, Secret, Target, decode};
 use super::connection::{Connection, DeadlineWatch};
 use super::handshake::open_sentinel;
-use super::node::{CONNECT, Node};
-use super::script::only_reply;
+use super::node::{IO_TIMEOUT, Node};
+use super::script::single_reply;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::world::Unpoisoned;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The sentinels are also polled, since an announcement may be lost.
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sentinels of one primary.
 pub(crate) struct Sentinels {
@@ -35,16 +35,16 @@ struct Sentinel {
 }
 
 /// A sentinel's reply: the primary's host and port, if it knows the name.
-pub(crate) type Named = Option<(String, u16)>;
+pub(crate) type PrimaryAddr = Option<(String, u16)>;
 
 impl Sentinels {
     /// Parses `redis+sentinel://[user:password@]host[:port],…/NAME[/DB]`, with the options of
     /// `redis://`, `sentinel_user` and `sentinel_password`. With TLS it is `rediss+sentinel://`.
     /// Errors never contain a password.
-    pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
-        let mut hosts = Hosts::read(url, "rediss+sentinel")?;
-        let user = hosts.take("sentinel_user")?.map(decoded).transpose()?;
-        let password = hosts.take("sentinel_password")?.map(decoded).transpose()?.map(Secret);
+    pub(crate) fn parse_url(url: &str, options: &RedisOptions) -> Result<Target, Error> {
+        let mut hosts = Hosts::parse(url, "rediss+sentinel")?;
+        let user = hosts.take_option("sentinel_user")?.map(decode).transpose()?;
+        let password = hosts.take_option("sentinel_password")?.map(decode).transpose()?.map(Secret);
         if user.is_some() && password.is_none() {
             return Err(Error::config("the URL has a sentinel_user but no sentinel_password"));
         }
@@ -64,8 +64,9 @@ impl Sentinels {
                 return Err(Error::config("the URL has an empty host between its commas"));
             }
             let port = if has_port(host) { "" } else { ":26379" };
-            let mut target = Target::read(&hosts.url_of(&format!("{host}{port}"), ""), options)?;
-            if matches!(target.address, Address::Given(_)) {
+            let mut target =
+                Target::parse(&hosts.server_url(&format!("{host}{port}"), ""), options)?;
+            if matches!(target.address, Address::Custom(_)) {
                 return Err(Error::config(
                     "existing connections only work with a single server, not with sentinels",
                 ));
@@ -73,9 +74,9 @@ impl Sentinels {
             (target.user, target.password) = (user.clone(), password.clone());
             sentinels.push(Sentinel { target, connection: Mutex::default() });
         }
-        let server = Target::read(&hosts.url_of("primary", &format!("/{db}")), options)?;
-        let address = Address::Primary(Arc::new(Sentinels {
-            name: decoded(name)?,
+        let server = Target::parse(&hosts.server_url("primary", &format!("/{db}")), options)?;
+        let address = Address::Sentinel(Arc::new(Sentinels {
+            name: decode(name)?,
             sentinels,
             announced: Arc::default(),
         }));
@@ -83,73 +84,73 @@ impl Sentinels {
     }
 
     /// Returns the primary's address, once more than half of the sentinels name the same server.
-    pub(crate) async fn locate(
+    pub(crate) async fn find_primary(
         self: &Arc<Sentinels>,
         watch: &Arc<DeadlineWatch>,
     ) -> Result<Address, Error> {
-        let asks = (0..self.sentinels.len()).map(|at| self.ask(at, watch));
-        let mut asks: FuturesUnordered<_> = asks.collect();
-        let mut answers: Vec<(usize, Result<Named, Error>)> = Vec::new();
-        while let Some((at, answer)) = asks.next().await {
-            let named = answer.as_ref().ok().cloned().flatten();
-            answers.push((at, answer));
-            let Some((host, port)) = named else { continue };
-            let same = |(_, answer): &&(usize, Result<Named, Error>)| matches!(answer, Ok(Some((other, at))) if *other == host && *at == port);
-            if answers.iter().filter(same).count() > self.sentinels.len() / 2 {
+        let queries = (0..self.sentinels.len()).map(|index| self.spawn_query(index, watch));
+        let mut queries: FuturesUnordered<_> = queries.collect();
+        let mut replies: Vec<(usize, Result<PrimaryAddr, Error>)> = Vec::new();
+        while let Some((index, reply)) = queries.next().await {
+            let primary = reply.as_ref().ok().cloned().flatten();
+            replies.push((index, reply));
+            let Some((host, port)) = primary else { continue };
+            let agrees = |(_, reply): &&(usize, Result<PrimaryAddr, Error>)| matches!(reply, Ok(Some((other, other_port))) if *other == host && *other_port == port);
+            if replies.iter().filter(agrees).count() > self.sentinels.len() / 2 {
                 // The primary speaks TLS if the sentinels do.
-                return Ok(self.sentinels[0].target.address.beside(host, port));
+                return Ok(self.sentinels[0].target.address.with_host(host, port));
             }
         }
-        answers.sort_by_key(|(at, _)| *at);
-        Err(self.no_majority(&answers))
+        replies.sort_by_key(|(index, _)| *index);
+        Err(self.no_majority(&replies))
     }
 
-    pub(crate) async fn ask_each(
+    pub(crate) async fn query_all(
         self: &Arc<Sentinels>,
         watch: &Arc<DeadlineWatch>,
-    ) -> Vec<(String, Result<Named, Error>)> {
-        let asks = (0..self.sentinels.len()).map(|at| self.ask(at, watch));
-        let answers = futures_util::future::join_all(asks).await.into_iter();
-        let place = |at: usize| format!("{:?}", self.sentinels[at].target.address);
-        answers.map(|(at, answer)| (place(at), answer)).collect()
+    ) -> Vec<(String, Result<PrimaryAddr, Error>)> {
+        let queries = (0..self.sentinels.len()).map(|index| self.spawn_query(index, watch));
+        let replies = futures_util::future::join_all(queries).await.into_iter();
+        let addr_of = |index: usize| format!("{:?}", self.sentinels[index].target.address);
+        replies.map(|(index, reply)| (addr_of(index), reply)).collect()
     }
 
     /// Queries one sentinel in its own task, so a slow one still connects after the others decided.
-    fn ask(
+    fn spawn_query(
         self: &Arc<Sentinels>,
-        at: usize,
+        index: usize,
         watch: &Arc<DeadlineWatch>,
-    ) -> impl Future<Output = (usize, Result<Named, Error>)> + use<> {
+    ) -> impl Future<Output = (usize, Result<PrimaryAddr, Error>)> + use<> {
         let (sentinels, watch) = (Arc::clone(self), Arc::clone(watch));
-        let answer = watch.world.clone().spawn_with_output(async move {
-            let sentinel = &sentinels.sentinels[at];
-            let late = || {
+        let reply = watch.runtime.clone().spawn_with_output(async move {
+            let sentinel = &sentinels.sentinels[index];
+            let timed_out = || {
                 Error::unavailable(format!("{:?} did not answer in time", sentinel.target.address))
             };
-            let deadline = watch.world.now() + dial::MAX_CONNECT_DURATION;
-            let asked = sentinel.ask(&sentinels, &watch, deadline);
-            let answer = dial::with_stall_timeout(&watch.world, CONNECT, asked).await;
-            if answer.is_none() {
-                sentinel.connection.locked().take().into_iter().for_each(|silent| silent.abandon());
+            let deadline = watch.runtime.now() + dial::MAX_CONNECT_DURATION;
+            let query = sentinel.query(&sentinels, &watch, deadline);
+            let reply = dial::with_stall_timeout(&watch.runtime, IO_TIMEOUT, query).await;
+            if reply.is_none() {
+                sentinel.connection.locked().take().into_iter().for_each(|conn| conn.abort());
             }
-            answer.unwrap_or_else(|| Err(late()))
+            reply.unwrap_or_else(|| Err(timed_out()))
         });
         async move {
-            let gone = || Err(Error::unavailable("the driver thread has exited"));
-            (at, answer.await.unwrap_or_else(gone))
+            let exited = || Err(Error::unavailable("the driver thread has exited"));
+            (index, reply.await.unwrap_or_else(exited))
         }
     }
 
-    fn no_majority(&self, answers: &[(usize, Result<Named, Error>)]) -> Error {
-        if answers.iter().all(|(_, answer)| matches!(answer, Ok(None))) {
+    fn no_majority(&self, replies: &[(usize, Result<PrimaryAddr, Error>)]) -> Error {
+        if replies.iter().all(|(_, reply)| matches!(reply, Ok(None))) {
             return Error::config(format!(
                 "the sentinels watch no primary with the name {:?}: SENTINEL MASTERS lists the names",
                 self.name
             ));
         }
-        let told = answers.iter().map(|(at, answer)| {
-            let sentinel = &self.sentinels[*at].target.address;
-            match answer {
+        let details = replies.iter().map(|(index, reply)| {
+            let sentinel = &self.sentinels[*index].target.address;
+            match reply {
                 Ok(Some((host, port))) => format!("{sentinel:?} names {host}:{port}"),
                 Ok(None) => format!("{sentinel:?} does not know {:?}", self.name),
                 Err(error) => error.to_string(),
@@ -157,11 +158,11 @@ impl Sentinels {
         });
         let text = format!(
             "more than half of the sentinels must name the same primary, but {}",
-            told.collect::<Vec<_>>().join("; ")
+            details.collect::<Vec<_>>().join("; ")
         );
-        match answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
+        match replies.iter().find_map(|(_, reply)| reply.as_ref().err()) {
             // A wrong password does not fix itself.
-            Some(error) if answers.iter().all(|(_, answer)| answer.is_err()) => {
+            Some(error) if replies.iter().all(|(_, reply)| reply.is_err()) => {
                 Error::new(error.kind(), text)
             }
             _ => Error::unavailable(text),
@@ -171,45 +172,45 @@ impl Sentinels {
 
 impl Sentinel {
     /// Points to `sentinel_password`, since the URL's own password is the primary's.
-    fn with_its_option(&self, error: Error) -> Error {
+    fn with_password_hint(&self, error: Error) -> Error {
         // Protected mode needs a password to be set on the server, not in the URL.
         if error.kind() != ErrorKind::Permission || error.to_string().contains("protected mode") {
             return error;
         }
-        let place = &self.target.address;
-        let told = match self.target.password {
+        let addr = &self.target.address;
+        let message = match self.target.password {
             None => {
-                format!("{place:?} asks for a password of its own: add ?sentinel_password=PASSWORD")
+                format!("{addr:?} asks for a password of its own: add ?sentinel_password=PASSWORD")
             }
-            Some(_) => format!("{place:?} rejects the user or password of ?sentinel_password="),
+            Some(_) => format!("{addr:?} rejects the user or password of ?sentinel_password="),
         };
-        Error::permission(told).caused_by(error)
+        Error::permission(message).caused_by(error)
     }
 
-    async fn ask(
+    async fn query(
         &self,
-        all: &Sentinels,
+        sentinels: &Sentinels,
         watch: &Arc<DeadlineWatch>,
         deadline: Instant,
-    ) -> Result<Named, Error> {
+    ) -> Result<PrimaryAddr, Error> {
         let existing =
             self.connection.locked().clone().filter(|connection| !connection.is_closed());
         let connection = match existing {
             Some(connection) => connection,
             None => {
-                let announced = Arc::clone(&all.announced);
+                let announced = Arc::clone(&sentinels.announced);
                 let on_push = Arc::new(move |_| announced.notify_one());
                 let opened = open_sentinel(&self.target, watch, on_push, deadline).await;
-                let opened = opened.map_err(|error| self.with_its_option(error));
+                let opened = opened.map_err(|error| self.with_password_hint(error));
                 let opened = self.target.credentials.on_login(opened)?;
                 *self.connection.locked() = Some(Arc::clone(&opened));
                 opened
             }
         };
-        let mut ask = cmd("SENTINEL");
-        ask.arg("GET-MASTER-ADDR-BY-NAME").arg(&all.name);
-        let reply = only_reply(connection.request(&[ask], deadline).await, "SENTINEL")
-            .map_err(|error| error.at_connect(&self.target))?;
+        let mut command = cmd("SENTINEL");
+        command.arg("GET-MASTER-ADDR-BY-NAME").arg(&sentinels.name);
+        let reply = single_reply(connection.request(&[command], deadline).await, "SENTINEL")
+            .map_err(|error| error.while_connecting(&self.target))?;
         let Reply::List(fields) = reply else { return Ok(None) };
         let text = |field: &Reply| match field {
             Reply::Bytes(text) => String::from_utf8(text.clone()).ok(),
@@ -234,15 +235,15 @@ fn has_port(host: &str) -> bool {
 /// Disconnects from an old primary as soon as most sentinels name another server. It may still be
 /// running, and would renew leases that the new primary does not know.
 pub(crate) async fn follow(node: Weak<Node>, sentinels: Arc<Sentinels>, watch: Arc<DeadlineWatch>) {
-    let world = watch.world.clone();
+    let runtime = watch.runtime.clone();
     loop {
-        world.until(world.now() + POLL, sentinels.announced.notified()).await;
+        runtime.until(runtime.now() + POLL_INTERVAL, sentinels.announced.notified()).await;
         if node.upgrade().is_none_or(|node| node.is_closed()) {
             return;
         }
-        let located = sentinels.locate(&watch).await;
+        let located = sentinels.find_primary(&watch).await;
         if let (Ok(primary), Some(node)) = (located, node.upgrade()) {
-            node.leave_all_but(&primary);
+            node.switch_primary(&primary);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, Redirect};
 use super::connection::Connection;
-use super::errors::{CommandError, REPLICA};
+use super::errors::{CommandError, REPLICA_ERROR};
 use super::node::Node;
 use crate::error::Error;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl Servers {
     }
 
     /// Returns the server that owns a slot, or with `None` the keys that all locks share.
-    pub(crate) fn of(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
+    pub(crate) fn node_for(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
         match self {
             Servers::One(node) => Ok(Arc::clone(node)),
             Servers::Cluster(cluster) => cluster.owner(slot),
@@ -31,31 +31,31 @@ impl Servers {
     }
 
     /// Returns the driver's connection to the server with the shared keys, such as the registries.
-    pub(crate) fn shared(&self) -> Result<Arc<Connection>, Error> {
-        self.of(None)?.driver()
+    pub(crate) fn main_conn(&self) -> Result<Arc<Connection>, Error> {
+        self.node_for(None)?.driver_conn()
     }
 
-    pub(crate) fn are_at(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {
-        self.of(slot).is_ok_and(|owner| Arc::ptr_eq(&owner, node))
+    pub(crate) fn is_owner(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {
+        self.node_for(slot).is_ok_and(|owner| Arc::ptr_eq(&owner, node))
     }
 
     /// Reacts to a rejection that reveals a topology change. Returns the redirect if another
     /// Cluster node can serve the request.
-    pub(crate) fn refused(
+    pub(crate) fn on_rejection(
         &self,
-        by: &Connection,
+        conn: &Connection,
         error: &CommandError,
     ) -> Option<(Arc<Cluster>, Redirect)> {
-        if error.says("READONLY") {
+        if error.has_code("READONLY") {
             // The next connection resolves the address again, which leads to the new primary.
-            by.close_because(REPLICA);
+            conn.close_with_reason(REPLICA_ERROR);
         }
         let Servers::Cluster(cluster) = self else { return None };
-        if error.says("CLUSTERDOWN") {
+        if error.has_code("CLUSTERDOWN") {
             // Another node may know which replica has taken over.
-            cluster.may_have_changed();
+            cluster.request_refresh();
         }
-        Some((Arc::clone(cluster), Redirect::of(error)?))
+        Some((Arc::clone(cluster), Redirect::from_error(error)?))
     }
 
     pub(crate) fn close(&self) {

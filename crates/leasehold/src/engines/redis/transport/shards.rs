@@ -3,7 +3,7 @@
 //! A script uses a lock's key and the token counter together. A proxy either rejects that, or sends
 //! the script to the shard of its first key, where it would count with another counter.
 
-use super::errors::{CommandError, shown};
+use super::errors::{CommandError, error_text};
 use crate::error::Error;
 use crate::url::{Url, is_same_option, with_options};
 use leasehold_wire::{Reply, Space};
@@ -15,16 +15,16 @@ const ESCAPED_IN_PREFIX: &AsciiSet =
 /// Fails if the probes' replies show a sharded endpoint, or a rejection other than for permissions.
 /// `min_counter` is the counter before the probes, which never decreases on one server. Older
 /// clients may have left a smaller counter on another shard.
-pub(super) fn check(probes: Vec<Reply>, raised: u64) -> Result<(), CommandError> {
+pub(super) fn check_probes(probes: Vec<Reply>, min_counter: u64) -> Result<(), CommandError> {
     probes.into_iter().try_for_each(|reply| match reply {
-        Reply::Int(counter) if counter.unsigned_abs() >= raised => Ok(()),
+        Reply::Int(counter) if counter.unsigned_abs() >= min_counter => Ok(()),
         // An ACL may allow the keys of certain locks only.
         Reply::Error(code, _) if code == "NOPERM" => Ok(()),
         Reply::Error(code, detail) if is_cross_slot(&code, &detail) => {
-            Err(CommandError::Sharded(Some(shown(&code, &detail))))
+            Err(CommandError::Sharded(Some(error_text(&code, &detail))))
         }
         Reply::Int(_) => Err(CommandError::Sharded(None)),
-        other => Err(CommandError::refused(other, "EVALSHA")),
+        other => Err(CommandError::rejected(other, "EVALSHA")),
     })
 }
 
@@ -37,14 +37,14 @@ pub(super) fn is_cross_slot(code: &str, detail: &str) -> bool {
 
 /// Returns the error for a sharded endpoint. `rejection` is the server's text, if it has rejected a
 /// script; `url` has no password.
-pub(super) fn error(rejection: Option<&str>, space: &Space, url: Option<&str>) -> Error {
+pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&str>) -> Error {
     let symptom = match rejection {
         Some(text) => format!("rejects scripts with keys on several of them ({text:?})"),
         None => {
             "runs a script on the shard of its first key, so fencing tokens would decrease".into()
         }
     };
-    let Some(prefix) = tagged(space.prefix()) else {
+    let Some(prefix) = with_hash_tag(space.prefix()) else {
         return Error::unsupported(format!(
             "the server spreads keys over shards and {symptom}; it ignores the hash tag in the prefix: turn hash tags on (Envoy: enable_hashtagging), or connect to one Redis server directly"
         ));
@@ -62,7 +62,7 @@ pub(super) fn error(rejection: Option<&str>, space: &Space, url: Option<&str>) -
 }
 
 /// Adds a hash tag to a prefix. `None` if it has one.
-fn tagged(prefix: &str) -> Option<String> {
+fn with_hash_tag(prefix: &str) -> Option<String> {
     let name = prefix.trim_end_matches(':');
     match name {
         _ if name.contains('{') => None,
@@ -73,13 +73,13 @@ fn tagged(prefix: &str) -> Option<String> {
 
 fn with_prefix(url: &str, option: &str) -> String {
     let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
-    let (place, options) = url.split_once('?').unwrap_or((url, ""));
+    let (base, options) = url.split_once('?').unwrap_or((url, ""));
     let is_kept = |option: &&str| {
         !option.is_empty()
             && !is_same_option("prefix", option.split('=').next().unwrap_or_default())
     };
     let options: Vec<&str> = options.split('&').filter(is_kept).chain([option]).collect();
-    with_options(place, &options) + fragment
+    with_options(base, &options) + fragment
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
     use crate::engines::redis::transport::config::{RedisOptions, Target};
 
     #[test]
-    fn the_suggested_url_changes_only_the_prefix() {
+    fn suggested_url_changes_only_the_prefix() {
         for (url, expected) in [
             ("redis://h", "redis://h?prefix={leasehold}:"),
             ("redis://h?prefix=app:&db=2", "redis://h?db=2&prefix={app}:"),
@@ -96,9 +96,9 @@ mod tests {
             ("redis://h?Prefix=a%26b}", "redis://h?prefix={leasehold}:a%26b}"),
             ("redis://u:secret@h#x", "redis://…@h?prefix={leasehold}:#x"),
         ] {
-            let space = Target::read(url, &RedisOptions::new()).unwrap().space;
+            let space = Target::parse(url, &RedisOptions::new()).unwrap().space;
 
-            let message = error(None, &space, Some(&Url::parse(url).redacted())).to_string();
+            let message = to_error(None, &space, Some(&Url::parse(url).redacted())).to_string();
 
             assert_eq!(message.split('\'').nth(1), Some(expected), "{message}");
         }

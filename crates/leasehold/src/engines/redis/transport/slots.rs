@@ -15,7 +15,7 @@ impl<T: Clone> SlotOwners<T> {
     }
 
     pub(super) fn get(&self, slot: u16) -> Option<&T> {
-        self.at(slot.into())
+        self.owner_at(slot.into())
     }
 
     /// Replaces the owner of the slots from `first` to `last`. Ignores slots that do not exist.
@@ -24,7 +24,7 @@ impl<T: Clone> SlotOwners<T> {
         if first >= end {
             return;
         }
-        self.ranges.insert(end, self.at(end).cloned());
+        self.ranges.insert(end, self.owner_at(end).cloned());
         while let Some((&start, _)) = self.ranges.range(first..end).next() {
             self.ranges.remove(&start);
         }
@@ -36,12 +36,12 @@ impl<T: Clone> SlotOwners<T> {
         self.ranges.values().flatten()
     }
 
-    pub(super) fn missing(&self) -> usize {
+    pub(super) fn count_unowned(&self) -> usize {
         let ranges = self.ranges.iter().zip(self.ranges.keys().skip(1));
         ranges.filter(|((_, owner), _)| owner.is_none()).map(|((first, _), end)| end - first).sum()
     }
 
-    fn at(&self, slot: usize) -> Option<&T> {
+    fn owner_at(&self, slot: usize) -> Option<&T> {
         self.ranges.range(..=slot).next_back()?.1.as_ref()
     }
 }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_range_replaces_what_it_overlaps() {
+    fn later_range_replaces_overlapped_slots() {
         let (mut owners, mut expected) = (SlotOwners::new(), vec![None; SLOTS]);
         let ranges = [(10, 99), (200, 16_383), (50, 50), (0, 10), (40, 300), (16_383, 16_383)];
         for (owner, (first, last)) in ranges.into_iter().enumerate() {
@@ -62,7 +62,7 @@ mod tests {
             assert!(
                 (0..16_384).map(|slot| owners.get(slot)).eq(expected.iter().map(Option::as_ref))
             );
-            assert_eq!(owners.missing(), expected.iter().filter(|it| it.is_none()).count());
+            assert_eq!(owners.count_unowned(), expected.iter().filter(|it| it.is_none()).count());
         }
         assert_eq!(owners.iter().copied().collect::<Vec<_>>(), [3, 0, 4, 1, 5]);
     }

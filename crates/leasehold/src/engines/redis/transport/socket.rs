@@ -18,11 +18,11 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The socket of a [`Connection`](super::connection::Connection).
 pub(crate) trait Socket: Stream {
     /// Makes the OS discard undelivered data on close, instead of continuing to send it.
-    fn forget_undelivered(&self) {}
+    fn discard_on_close(&self) {}
 }
 
 impl Socket for TcpStream {
-    fn forget_undelivered(&self) {
+    fn discard_on_close(&self) {
         // This fails only if the connection is closed, and then there is nothing to discard.
         let _ = self.set_zero_linger();
     }
@@ -32,12 +32,12 @@ impl Socket for LocalStream {}
 
 impl Socket for Box<dyn Stream> {}
 
-type Opening = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
+type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
 
-pub(crate) type Connector = Arc<dyn Fn() -> Opening + Send + Sync>;
+pub(crate) type Connector = Arc<dyn Fn() -> ConnectFuture + Send + Sync>;
 
 /// Resolves the target's host. Returns a single `None` if the target has no host.
-pub(crate) async fn addresses(target: &Target) -> io::Result<Vec<Option<SocketAddr>>> {
+pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr>>> {
     let (host, port) = match &target.address {
         #[cfg(feature = "_simulation")]
         _ if crate::world::simulation::current().is_some() => return Ok(vec![None]),
@@ -50,14 +50,14 @@ pub(crate) async fn addresses(target: &Target) -> io::Result<Vec<Option<SocketAd
 }
 
 /// Opens a stream to the target, at an address from [`resolve`].
-pub(crate) async fn open(target: &Target, at: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
+pub(crate) async fn open(target: &Target, addr: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
     #[cfg(feature = "_simulation")]
     if let Some((simulator, host)) = crate::world::simulation::current().zip(target.address.host())
     {
         let stream: Box<dyn Stream> = Box::new(simulator.connect(host).await?);
         return Ok(Box::new(stream));
     }
-    let tcp = async || dial::connect(at.ok_or(io::ErrorKind::AddrNotAvailable)?).await;
+    let tcp = async || dial::connect(addr.ok_or(io::ErrorKind::AddrNotAvailable)?).await;
     match &target.address {
         Address::Tcp(..) => Ok(Box::new(tcp().await?)),
         #[cfg(feature = "tls")]
@@ -65,8 +65,8 @@ pub(crate) async fn open(target: &Target, at: Option<SocketAddr>) -> io::Result<
             super::tls::handshake(host, config.clone(), tcp().await?).await
         }
         Address::Unix(path) => Ok(Box::new(connect_local(path).await?)),
-        Address::Given(connect) => Ok(Box::new(connect().await?)),
+        Address::Custom(connect) => Ok(Box::new(connect().await?)),
         // The node resolves this through the sentinels first.
-        Address::Primary(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
+        Address::Sentinel(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
     }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn handshake(
 }
 
 impl Socket for TlsStream<TcpStream> {
-    fn forget_undelivered(&self) {
-        self.get_ref().0.forget_undelivered();
+    fn discard_on_close(&self) {
+        self.get_ref().0.discard_on_close();
     }
 }

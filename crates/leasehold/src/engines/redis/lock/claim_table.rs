@@ -11,148 +11,148 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a lock counts as contended after a claim found another claim on it.
-const CONTENDED_FOR: Duration = Duration::from_secs(5);
+const CONTENTION_TTL: Duration = Duration::from_secs(5);
 
 /// How many contended locks are remembered. At this limit, expired entries are dropped.
-const MOST_CONTENDED: usize = 4096;
+const MAX_CONTENDED: usize = 4096;
 
 pub(crate) type Connections = SmallVec<[Arc<Connection>; 1]>;
 
 /// The open claims of one engine. No method blocks or sends.
 #[derive(Debug, Default)]
-pub(crate) struct Claims {
+pub(crate) struct ClaimTable {
     open: FxHashMap<ClaimId, OpenClaim>,
     contended: HashMap<ResourceName, Instant>,
     /// Finished claims that are still in the registry.
-    gone: Vec<ClaimId>,
-    changed: bool,
+    removed: Vec<ClaimId>,
+    is_dirty: bool,
 }
 
 #[derive(Debug)]
 struct OpenClaim {
     resource: ResourceName,
     /// The latest request that was passed to the engine.
-    last: ReqNo,
+    latest: ReqNo,
     /// The connection of each claim request that has no reply yet. May contain duplicates.
-    carriers: Connections,
+    in_flight: Connections,
     since: Instant,
     state: Option<HoldState>,
     token: Option<Token>,
     /// How long its lease or queue entry lives without another request.
-    life: Duration,
-    sent: bool,
+    lifetime: Duration,
+    was_sent: bool,
     /// Its latest request, if a grant must be confirmed as durable.
-    durable: Option<Box<Request>>,
-    written: Option<(HoldState, Option<Token>)>,
+    durable_request: Option<Box<Request>>,
+    registered: Option<(HoldState, Option<Token>)>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Delta {
-    pub(crate) gone: Vec<ClaimId>,
+pub(crate) struct RegistryDelta {
+    pub(crate) removed: Vec<ClaimId>,
     pub(crate) changes: Vec<Change>,
     /// The number of entries in the registry once this is written.
-    pub(crate) entries: usize,
+    pub(crate) entry_count: usize,
     /// See [`ClaimTable::max_lifetime`].
-    pub(crate) life: Option<Duration>,
+    pub(crate) lifetime: Option<Duration>,
 }
 
-impl Claims {
-    pub(crate) fn claims(&mut self, request: &Request, by: &Arc<Connection>, now: Instant) {
-        let open = self.enter(request, now);
-        open.sent = true;
-        open.carriers.push(Arc::clone(by));
+impl ClaimTable {
+    pub(crate) fn on_send(&mut self, request: &Request, conn: &Arc<Connection>, now: Instant) {
+        let open = self.upsert(request, now);
+        open.was_sent = true;
+        open.in_flight.push(Arc::clone(conn));
     }
 
     /// Records a claim request that may be sent later. True if no server knows the claim yet.
-    pub(crate) fn prepares(&mut self, request: &Request, now: Instant) -> bool {
-        !self.enter(request, now).sent
+    pub(crate) fn try_defer(&mut self, request: &Request, now: Instant) -> bool {
+        !self.upsert(request, now).was_sent
     }
 
     /// Records that a deferred claim request is about to be sent. Returns false if it must not be
     /// sent, because a later request has superseded it.
-    pub(crate) fn leaves(&mut self, request: &Request, by: &Arc<Connection>) -> bool {
+    pub(crate) fn try_resume(&mut self, request: &Request, conn: &Arc<Connection>) -> bool {
         let Some(open) = self.open.get_mut(&request.claim) else { return false };
-        if open.last != request.number {
+        if open.latest != request.number {
             return false;
         }
-        open.sent = true;
-        open.carriers.push(Arc::clone(by));
+        open.was_sent = true;
+        open.in_flight.push(Arc::clone(conn));
         true
     }
 
-    fn enter(&mut self, request: &Request, now: Instant) -> &mut OpenClaim {
-        let life = request.terms.ttl + request.terms.lock_delay;
+    fn upsert(&mut self, request: &Request, now: Instant) -> &mut OpenClaim {
+        let lifetime = request.terms.ttl + request.terms.lock_delay;
         let open = self.open.entry(request.claim).or_insert_with(|| OpenClaim {
             resource: request.resource.clone(),
-            last: request.number,
-            carriers: Connections::new(),
+            latest: request.number,
+            in_flight: Connections::new(),
             since: now,
             state: None,
             token: None,
-            life,
-            sent: false,
-            durable: None,
-            written: None,
+            lifetime,
+            was_sent: false,
+            durable_request: None,
+            registered: None,
         });
-        open.last = request.number;
+        open.latest = request.number;
         if request.durability != Durability::Server {
-            open.durable = Some(Box::new(request.clone()));
+            open.durable_request = Some(Box::new(request.clone()));
         }
         open
     }
 
     /// Like [`ClaimTable::set_state`], but adds the claim if it is missing.
-    pub(crate) fn lists(
+    pub(crate) fn register(
         &mut self,
         request: &Request,
         state: HoldState,
         token: Option<Token>,
         now: Instant,
     ) -> bool {
-        self.enter(request, now);
-        self.stands(request.claim, state, token, now)
+        self.upsert(request, now);
+        self.set_state(request.claim, state, token, now)
     }
 
     /// Records a renewal or a release. Returns the connections with a claim request in flight.
-    pub(crate) fn follows(&mut self, request: &Request) -> Connections {
+    pub(crate) fn on_follow_up(&mut self, request: &Request) -> Connections {
         let Some(open) = self.open.get_mut(&request.claim) else { return Connections::new() };
-        open.last = request.number;
-        let mut once = Connections::new();
-        for carrier in open.carriers.iter().filter(|carrier| !carrier.is_closed()) {
-            if !once.iter().any(|other| Arc::ptr_eq(other, carrier)) {
-                once.push(Arc::clone(carrier));
+        open.latest = request.number;
+        let mut unique = Connections::new();
+        for sent_on in open.in_flight.iter().filter(|sent_on| !sent_on.is_closed()) {
+            if !unique.iter().any(|other| Arc::ptr_eq(other, sent_on)) {
+                unique.push(Arc::clone(sent_on));
             }
         }
-        once
+        unique
     }
 
     /// True if no later request of the claim was passed to the engine.
-    pub(crate) fn is_last(&self, request: &Request) -> bool {
+    pub(crate) fn is_latest(&self, request: &Request) -> bool {
         // A claim made elsewhere, such as an operator's target, has one request at a time.
-        self.open.get(&request.claim).is_none_or(|open| open.last == request.number)
+        self.open.get(&request.claim).is_none_or(|open| open.latest == request.number)
     }
 
     /// Records that a claim request on `conn` has its reply, or will never get one.
-    pub(crate) fn answered(&mut self, claim: ClaimId, by: &Arc<Connection>) {
+    pub(crate) fn clear_in_flight(&mut self, claim: ClaimId, conn: &Arc<Connection>) {
         let Some(open) = self.open.get_mut(&claim) else { return };
-        if let Some(at) = open.carriers.iter().position(|carrier| Arc::ptr_eq(carrier, by)) {
-            open.carriers.swap_remove(at);
+        if let Some(index) = open.in_flight.iter().position(|sent_on| Arc::ptr_eq(sent_on, conn)) {
+            open.in_flight.swap_remove(index);
         }
     }
 
-    pub(crate) fn durable(&self, claim: ClaimId) -> Option<Request> {
-        Some(*self.open.get(&claim)?.durable.clone()?)
+    pub(crate) fn durable_request(&self, claim: ClaimId) -> Option<Request> {
+        Some(*self.open.get(&claim)?.durable_request.clone()?)
     }
 
-    pub(crate) fn moves(&mut self, claim: ClaimId, from: &Arc<Connection>, to: &Arc<Connection>) {
-        self.answered(claim, from);
+    pub(crate) fn reroute(&mut self, claim: ClaimId, from: &Arc<Connection>, to: &Arc<Connection>) {
+        self.clear_in_flight(claim, from);
         if let Some(open) = self.open.get_mut(&claim) {
-            open.carriers.push(Arc::clone(to));
+            open.in_flight.push(Arc::clone(to));
         }
     }
 
-    pub(crate) fn ids(&self, of: impl Fn(&ResourceName) -> bool) -> Vec<ClaimId> {
-        self.open.iter().filter(|(_, open)| of(&open.resource)).map(|(claim, _)| *claim).collect()
+    pub(crate) fn ids(&self, keep: impl Fn(&ResourceName) -> bool) -> Vec<ClaimId> {
+        self.open.iter().filter(|(_, open)| keep(&open.resource)).map(|(claim, _)| *claim).collect()
     }
 
     /// False for a claim of another client, and for one that this client has detached.
@@ -166,26 +166,26 @@ impl Claims {
 
     pub(crate) fn is_contended(&self, resource: &ResourceName, now: Instant) -> bool {
         !self.contended.is_empty()
-            && self.contended.get(resource).is_some_and(|at| now.since(*at) < CONTENDED_FOR)
+            && self.contended.get(resource).is_some_and(|at| now.since(*at) < CONTENTION_TTL)
     }
 
-    pub(crate) fn met(&mut self, resource: &ResourceName, contention: bool, now: Instant) {
-        if !contention {
+    pub(crate) fn set_contended(&mut self, resource: &ResourceName, value: bool, now: Instant) {
+        if !value {
             if !self.contended.is_empty() {
                 self.contended.remove(resource);
             }
             return;
         }
-        if self.contended.len() >= MOST_CONTENDED {
-            self.contended.retain(|_, at| now.since(*at) < CONTENDED_FOR);
+        if self.contended.len() >= MAX_CONTENDED {
+            self.contended.retain(|_, at| now.since(*at) < CONTENTION_TTL);
         }
-        if self.contended.len() < MOST_CONTENDED {
+        if self.contended.len() < MAX_CONTENDED {
             self.contended.insert(resource.clone(), now);
         }
     }
 
     /// Records a claim's state after a reply. Returns true if the registry writer must be woken.
-    pub(crate) fn stands(
+    pub(crate) fn set_state(
         &mut self,
         claim: ClaimId,
         state: HoldState,
@@ -197,17 +197,17 @@ impl Claims {
             open.since = now;
         }
         (open.state, open.token) = (Some(state), token.or(open.token));
-        open.written != Some((state, open.token)) && !std::mem::replace(&mut self.changed, true)
+        open.registered != Some((state, open.token)) && !std::mem::replace(&mut self.is_dirty, true)
     }
 
     /// Returns the entry to write immediately if the registry has an older token of this claim.
-    pub(crate) fn outdated(&mut self, claim: ClaimId, now: Instant) -> Option<Change> {
+    pub(crate) fn take_stale_entry(&mut self, claim: ClaimId, now: Instant) -> Option<Change> {
         let open = self.open.get_mut(&claim)?;
-        let (state, (_, Some(written))) = (open.state?, open.written?) else { return None };
-        if Some(written) == open.token {
+        let (state, (_, Some(old_token))) = (open.state?, open.registered?) else { return None };
+        if Some(old_token) == open.token {
             return None;
         }
-        open.written = Some((state, open.token));
+        open.registered = Some((state, open.token));
         Some(Change {
             claim,
             age: now.since(open.since),
@@ -218,53 +218,53 @@ impl Claims {
     }
 
     /// The longest lifetime of a lease or queue entry; `None` without holders and waiters.
-    pub(crate) fn longest_life(&self) -> Option<Duration> {
-        self.open.values().filter(|open| open.state.is_some()).map(|open| open.life).max()
+    pub(crate) fn max_lifetime(&self) -> Option<Duration> {
+        self.open.values().filter(|open| open.state.is_some()).map(|open| open.lifetime).max()
     }
 
     /// Marks a claim's registry entry as outliving the client, so that the registry writer does not
     /// overwrite it. Returns the claim's token.
-    pub(crate) fn outlives(&mut self, claim: ClaimId) -> Option<Token> {
+    pub(crate) fn mark_detached(&mut self, claim: ClaimId) -> Option<Token> {
         let open = self.open.get_mut(&claim)?;
-        (open.state, open.written) = (None, None);
+        (open.state, open.registered) = (None, None);
         open.token
     }
 
     /// Removes a finished claim. Returns true if the registry writer must be woken.
-    pub(crate) fn ended(&mut self, claim: ClaimId) -> bool {
+    pub(crate) fn remove(&mut self, claim: ClaimId) -> bool {
         let Some(open) = self.open.remove(&claim) else { return false };
-        if open.written.is_none() {
+        if open.registered.is_none() {
             return false;
         }
-        self.gone.push(claim);
-        !std::mem::replace(&mut self.changed, true)
+        self.removed.push(claim);
+        !std::mem::replace(&mut self.is_dirty, true)
     }
 
-    pub(crate) fn delta(&mut self, now: Instant, all: bool) -> Delta {
-        self.changed = false;
+    pub(crate) fn take_delta(&mut self, now: Instant, all: bool) -> RegistryDelta {
+        self.is_dirty = false;
         let mut changes = Vec::new();
         for (claim, open) in &mut self.open {
             let Some(state) = open.state else { continue };
-            if !all && open.written == Some((state, open.token)) {
+            if !all && open.registered == Some((state, open.token)) {
                 continue;
             }
-            open.written = Some((state, open.token));
+            open.registered = Some((state, open.token));
             let (age, token, resource) = (now.since(open.since), open.token, open.resource.clone());
             changes.push(Change { claim: *claim, age, state, token, resource });
         }
-        let life = self.longest_life();
-        let entries = self.open.values().filter(|open| open.written.is_some()).count();
-        Delta { gone: std::mem::take(&mut self.gone), changes, entries, life }
+        let lifetime = self.max_lifetime();
+        let entry_count = self.open.values().filter(|open| open.registered.is_some()).count();
+        RegistryDelta { removed: std::mem::take(&mut self.removed), changes, entry_count, lifetime }
     }
 
     /// Restores changes that could not be written, so that the next delta contains them again.
-    pub(crate) fn put_back(&mut self, delta: Delta) {
-        self.gone.extend(delta.gone);
+    pub(crate) fn restore_delta(&mut self, delta: RegistryDelta) {
+        self.removed.extend(delta.removed);
         for change in delta.changes {
             if let Some(open) = self.open.get_mut(&change.claim) {
-                open.written = None;
+                open.registered = None;
             }
         }
-        self.changed = true;
+        self.is_dirty = true;
     }
 }

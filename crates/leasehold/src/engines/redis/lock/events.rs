@@ -3,7 +3,7 @@
 use super::locks::Locks;
 use super::notifications::Notifications;
 use crate::engine::{Context, Event};
-use crate::engines::redis::transport::node::{ClientEnd, News, Subscriber};
+use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
 use crate::engines::redis::transport::servers::Servers;
 use crate::world::{CallerRuntime, Unpoisoned};
 use leasehold_core::ResourceName;
@@ -14,30 +14,30 @@ use tokio::sync::Notify;
 
 /// Forwards node events to the locks, which are created after the nodes but before they connect.
 #[derive(Clone, Default)]
-pub(crate) struct NewsInbox(Arc<OnceLock<Weak<Locks>>>);
+pub(crate) struct NodeEventInbox(Arc<OnceLock<Weak<Locks>>>);
 
-impl NewsInbox {
+impl NodeEventInbox {
     /// `intercept` sees each event first. If it returns true, the locks do not receive the event.
-    pub(crate) fn client_end(
+    pub(crate) fn client_context(
         &self,
         space: &Space,
         context: &Context,
-        listens_first: impl Fn(&News) -> bool + Send + Sync + 'static,
-    ) -> ClientEnd {
+        intercept: impl Fn(&NodeEvent) -> bool + Send + Sync + 'static,
+    ) -> ClientContext {
         let inbox = self.clone();
-        let listener = move |news| {
+        let listener = move |event| {
             let locks = inbox.0.get().and_then(Weak::upgrade);
-            if let Some(locks) = locks.filter(|_| !listens_first(&news)) {
-                locks.hear(news);
+            if let Some(locks) = locks.filter(|_| !intercept(&event)) {
+                locks.handle_event(event);
             }
         };
         let channel = space.channel(context.client);
-        ClientEnd {
-            world: context.world.clone(),
+        ClientContext {
+            runtime: context.world.clone(),
             subscriber: Subscriber { channel, listener: Arc::new(listener) },
-            home: CallerRuntime::current(),
-            has_worked: Arc::default(),
-            outdated: Arc::default(),
+            caller_runtime: CallerRuntime::current(),
+            has_connected: Arc::default(),
+            topology_stale: Arc::default(),
         }
     }
 }
@@ -47,25 +47,25 @@ impl Locks {
         space: Space,
         servers: Servers,
         context: Context,
-        inbox: &NewsInbox,
+        inbox: &NodeEventInbox,
     ) -> Arc<Locks> {
-        let Context { world, client, about, events } = context;
+        let Context { world: runtime, client, about, events } = context;
         let counters = if matches!(servers, Servers::Cluster(_)) { SLOTS } else { 1 };
         let locks = Arc::new(Locks {
             servers,
             space,
-            world,
+            runtime,
             client,
-            about: serde_json::to_string(&about).expect("client info is serializable"),
+            base_info: serde_json::to_string(&about).expect("client info is serializable"),
             events,
-            floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
+            token_floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
             notifications: Notifications::default(),
-            refuses_tracking: AtomicBool::new(false),
-            refuses_scripts: AtomicBool::new(false),
-            refuses_info: AtomicBool::new(false),
+            rejects_tracking: AtomicBool::new(false),
+            rejects_scripts: AtomicBool::new(false),
+            rejects_info: AtomicBool::new(false),
             warnings: Mutex::default(),
-            registry: Notify::new(),
-            rewrite: AtomicBool::new(false),
+            registry_wake: Notify::new(),
+            registry_stale: AtomicBool::new(false),
             claims: Mutex::default(),
             expiries: Mutex::default(),
             closing: AtomicBool::new(false),
@@ -75,29 +75,29 @@ impl Locks {
         locks
     }
 
-    fn hear(self: &Arc<Locks>, news: News) {
-        let (node, handshake) = match news {
-            News::Message(message) => return self.message(&message),
-            News::Connected(node, handshake) => (node, handshake),
+    fn handle_event(self: &Arc<Locks>, event: NodeEvent) {
+        let (node, handshake) = match event {
+            NodeEvent::Message(message) => return self.handle_message(&message),
+            NodeEvent::Connected(node, handshake) => (node, handshake),
         };
         if let Some(counter) = handshake.counter {
-            self.floors[0].fetch_max(counter, Ordering::AcqRel);
+            self.token_floors[0].fetch_max(counter, Ordering::AcqRel);
         }
-        self.notifications.connected(handshake.subscribed);
+        self.notifications.on_connect(handshake.subscribed);
         *self.warnings.locked() = handshake.warnings;
-        self.rewrite.store(true, Ordering::Release);
-        self.registry.notify_one();
+        self.registry_stale.store(true, Ordering::Release);
+        self.registry_wake.notify_one();
         // Messages may have been missed. Collect the ids first: sending an event may finish a
         // claim, which locks the claim table.
-        let at_node =
-            |resource: &ResourceName| self.servers.are_at(&node, self.space.slot_of(resource));
-        let claims = self.claims().ids(at_node);
+        let is_on_node =
+            |resource: &ResourceName| self.servers.is_owner(&node, self.space.slot_of(resource));
+        let claims = self.claims().ids(is_on_node);
         claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));
     }
 
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
         self.servers.close();
-        self.registry.notify_one();
+        self.registry_wake.notify_one();
     }
 }
