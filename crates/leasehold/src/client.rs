@@ -528,7 +528,7 @@ impl ClientBuilder {
                     let options = FallbackOptions { fallback, timing, credentials };
                     engines::open_both(url, options, context).await
                 }
-                None => engines::open_as(url, credentials, context).await,
+                None => engines::open_with_credentials(url, credentials, context).await,
             };
             source.mark_connected();
             engine

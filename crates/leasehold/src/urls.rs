@@ -2,7 +2,7 @@
 
 use crate::engine::Context;
 use crate::engines::{
-    clean_url, etcd, kubernetes, mysql, objects, postgres, redis, sqlite, unknown, zookeeper,
+    clean_url, etcd, kubernetes, mysql, objects, postgres, redis, sqlite, unknown_scheme, zookeeper,
 };
 use crate::error::Error;
 use crate::url::{Scheme, Url};
@@ -27,7 +27,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
         Some(Scheme::ZooKeeper) => zookeeper::destination(url, context),
         Some(Scheme::Objects) => objects::destination(url),
         Some(Scheme::Kubernetes) => kubernetes::destination(url),
-        None => Err(unknown(Url::parse(url).scheme_name())),
+        None => Err(unknown_scheme(Url::parse(url).scheme_name())),
     }
 }
 

@@ -45,15 +45,15 @@ struct State {
     clients: BTreeMap<u64, StoreClient>,
     failure: Option<Error>,
     /// Requests that arrived while the store was frozen. `None` unless it is frozen.
-    held_back: Option<Vec<(EventSender, Request)>>,
-    swept: usize,
+    deferred: Option<Vec<(EventSender, Request)>>,
+    len_after_sweep: usize,
     subscribers: Subscribers,
     /// Events that are delivered once the state is unlocked.
     outbox: Vec<(EventSender, Event)>,
 }
 
 struct StoreClient {
-    about: ClientInfo,
+    info: ClientInfo,
     /// `None` once the engine is dropped. `info` then still describes its remaining holds.
     events: Option<EventSender>,
 }
@@ -75,13 +75,13 @@ impl MemoryStore {
 
     /// Creates a client of this store.
     pub fn engine(&self, context: Context) -> Arc<dyn Engine> {
-        let Context { world, client, about, events } = context;
+        let Context { world: runtime, client, about: info, events } = context;
         let mut state = self.state();
-        state.table.raise(world.wall_micros());
-        state.forget_strangers(world.now());
-        state.clients.insert(client, StoreClient { about, events: Some(events.clone()) });
+        state.table.raise(runtime.wall_micros());
+        state.prune_clients(runtime.now());
+        state.clients.insert(client, StoreClient { info, events: Some(events.clone()) });
         drop(state);
-        Arc::new(Memory { store: self.clone(), world, client, events })
+        Arc::new(MemoryEngine { store: self.clone(), runtime, client, events })
     }
 
     /// Expires the leases of all holders of `resource`. Their next renewals report a loss, and the
@@ -92,20 +92,20 @@ impl MemoryStore {
         let mut state = self.state();
         let grants = state.table.expire(now, resource);
         state.subscribers.notify(resource.as_str());
-        state.push(grants);
+        state.notify_grants(grants);
         deliver_outbox(state);
     }
 
     /// Pauses the store: no request is executed until [`thaw`](MemoryStore::thaw).
     pub fn freeze(&self) {
-        self.state().held_back.get_or_insert_default();
+        self.state().deferred.get_or_insert_default();
         self.shared.frozen.send_replace(true);
     }
 
     /// Resumes the store, and executes the requests that arrived while it was frozen.
     pub fn thaw(&self) {
         let mut state = self.state();
-        for (events, request) in state.held_back.take().unwrap_or_default() {
+        for (events, request) in state.deferred.take().unwrap_or_default() {
             let (claim, number) = (request.claim, request.number);
             let reply = state.execute(crate::world::boottime(), request);
             state.outbox.push((events, Event::Reply { claim, number, reply }));
@@ -120,7 +120,7 @@ impl MemoryStore {
     }
 
     /// Waits while the store is frozen. Returns the error that [`MemoryStore::fail`] has set.
-    async fn readable(&self) -> Result<(), Error> {
+    async fn wait_until_thawed(&self) -> Result<(), Error> {
         let mut frozen = self.shared.frozen.subscribe();
         // `self` owns the sender, so only a thaw ends this wait.
         let _ = frozen.wait_for(|frozen| !frozen).await;
@@ -147,54 +147,54 @@ impl fmt::Debug for MemoryStore {
 }
 
 /// One client of a [`MemoryStore`].
-struct Memory {
+struct MemoryEngine {
     store: MemoryStore,
-    world: World,
+    runtime: World,
     client: u64,
     events: EventSender,
 }
 
-impl Engine for Memory {
+impl Engine for MemoryEngine {
     fn capabilities(&self) -> Capabilities {
         Capabilities { permits: true, push: true, ..Capabilities::with_queue(NAME, Reach::Process) }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
         let mut state = self.store.state();
-        if let Some(held_back) = &mut state.held_back {
-            held_back.push((self.events.clone(), request));
+        if let Some(deferred) = &mut state.deferred {
+            deferred.push((self.events.clone(), request));
             return None;
         }
         // Read the clock with the state locked, so that the table's time never runs backwards.
-        let now = self.world.now();
+        let now = self.runtime.now();
         let reply = state.execute(now, request);
         deliver_outbox(state);
         Some(reply)
     }
 
     fn inspect(&self, resource: ResourceName, _deadline: Instant) -> Answer<Inspection> {
-        self.read(move |state, now| {
+        self.with_state(move |state, now| {
             let view = state.table.inspect(now, &resource);
             state.inspection(resource, view)
         })
     }
 
-    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
-        let (store, world) = (self.store.clone(), self.world.clone());
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+        let (store, runtime) = (self.store.clone(), self.runtime.clone());
         Box::pin(async move {
             let subscribe_and_read = || async {
-                store.readable().await?;
+                store.wait_until_thawed().await?;
                 let state = store.state();
                 let change = state.subscribers.subscribe(resource.as_str());
-                let view = state.table.inspect(world.now(), &resource);
+                let view = state.table.inspect(runtime.now(), &resource);
                 Ok((change, state.inspection(resource.clone(), view)))
             };
-            wait_for_change(&world, &seen, subscribe_and_read).await
+            wait_for_change(&runtime, &previous, subscribe_and_read).await
         })
     }
 
     fn list(&self, _deadline: Instant) -> Answer<Vec<Inspection>> {
-        self.read(move |state, now| {
+        self.with_state(move |state, now| {
             let views = state.table.list(now);
             views.into_iter().map(|(resource, view)| state.inspection(resource, view)).collect()
         })
@@ -206,46 +206,46 @@ impl Engine for Memory {
         permits: u32,
         _deadline: Instant,
     ) -> Answer<Option<u32>> {
-        self.read(move |state, now| {
+        self.with_state(move |state, now| {
             let resized = state.table.resize(now, &resource, permits);
             state.subscribers.notify(resource.as_str());
-            state.settle(now, resized)
+            state.finish_request(now, resized)
         })
     }
 
     fn access(&self, request: AccessRequest, _deadline: Instant) -> Answer<AccessReply> {
-        self.read(move |state, now| state.access.apply(now, &request))
+        self.with_state(move |state, now| state.access.apply(now, &request))
     }
 
     fn close(&self) -> Answer<()> {
-        self.store.state().part(self.client);
+        self.store.state().disconnect(self.client);
         Box::pin(std::future::ready(Ok(())))
     }
 }
 
-impl Memory {
-    fn read<T: Send + 'static>(
+impl MemoryEngine {
+    fn with_state<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&mut State, Instant) -> T + Send + 'static,
+        action: impl FnOnce(&mut State, Instant) -> T + Send + 'static,
     ) -> Answer<T> {
-        let (store, world) = (self.store.clone(), self.world.clone());
+        let (store, runtime) = (self.store.clone(), self.runtime.clone());
         Box::pin(async move {
-            store.readable().await?;
+            store.wait_until_thawed().await?;
             let mut state = store.state();
-            let seen = look(&mut state, world.now());
+            let output = action(&mut state, runtime.now());
             deliver_outbox(state);
-            Ok(seen)
+            Ok(output)
         })
     }
 }
 
-impl Drop for Memory {
+impl Drop for MemoryEngine {
     fn drop(&mut self) {
-        self.store.state().part(self.client);
+        self.store.state().disconnect(self.client);
     }
 }
 
-impl fmt::Debug for Memory {
+impl fmt::Debug for MemoryEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Memory").field("client", &self.client).finish_non_exhaustive()
     }
@@ -268,37 +268,37 @@ impl State {
         let request = RecordRequest { claim, want, terms, operation };
         let outcome = self.table.execute(now, &resource, &request);
         self.subscribers.notify(resource.as_str());
-        if matches!(operation, Operation::Claim(ask) if ask.first)
-            && let Some(in_use) = self.table.other_capacity(&resource, want)
+        if matches!(operation, Operation::Claim(options) if options.first)
+            && let Some(capacity) = self.table.other_capacity(&resource, want)
             && let Some(StoreClient { events: Some(events), .. }) =
                 self.clients.get(&claim.client())
         {
-            events.capacity(claim, in_use);
+            events.capacity(claim, capacity);
         }
         if let Some(claim) = self.table.to_ask_again(&resource, operation) {
             self.notify(claim, Event::AskAgain(claim));
         }
-        self.settle(now, outcome).into()
+        self.finish_request(now, outcome).into()
     }
 
     /// Notifies the other claims that a request has affected, and returns its reply.
-    fn settle<R>(&mut self, now: Instant, outcome: Outcome<R>) -> R {
+    fn finish_request<R>(&mut self, now: Instant, outcome: Outcome<R>) -> R {
         for claim in outcome.revoked {
             self.notify(claim, Event::Revoked(claim));
         }
-        self.push(outcome.grants);
+        self.notify_grants(outcome.grants);
         // A request only removes the expired records of its own resource. So sweep all records
         // whenever their number has doubled, which takes amortized constant time per request.
-        if self.table.len() > 2 * self.swept + 64 {
+        if self.table.len() > 2 * self.len_after_sweep + 64 {
             let grants = self.table.sweep(now);
-            self.push(grants);
+            self.notify_grants(grants);
             self.subscribers.notify_all();
-            self.swept = self.table.len();
+            self.len_after_sweep = self.table.len();
         }
         outcome.reply
     }
 
-    fn push(&mut self, grants: Vec<Grant>) {
+    fn notify_grants(&mut self, grants: Vec<Grant>) {
         for grant in grants {
             self.notify(grant.claim, Event::Granted(grant));
         }
@@ -310,17 +310,17 @@ impl State {
         }
     }
 
-    fn part(&mut self, client: u64) {
+    fn disconnect(&mut self, client: u64) {
         if let Some(client) = self.clients.get_mut(&client) {
             client.events = None;
         }
     }
 
     /// Forgets dropped clients that have no records left.
-    fn forget_strangers(&mut self, now: Instant) {
+    fn prune_clients(&mut self, now: Instant) {
         let State { table, clients, .. } = self;
-        let gone = clients.values().any(|client| client.events.is_none());
-        if !gone {
+        let has_dropped = clients.values().any(|client| client.events.is_none());
+        if !has_dropped {
             return;
         }
         let views = table.list(now);
@@ -340,12 +340,13 @@ impl State {
     }
 
     fn describe(&self, resource: &ResourceName, view: &ClaimView) -> ClaimInfo {
-        let about = self.clients.get(&view.claim.client()).map(|StoreClient { about, events }| {
-            let own = events.as_ref().and_then(|events| events.labels().get(resource, view.claim));
-            let label = own.map(|label| label.to_string()).or_else(|| about.label.clone());
-            ClientInfo { label, ..about.clone() }
+        let info = self.clients.get(&view.claim.client()).map(|StoreClient { info, events }| {
+            let custom =
+                events.as_ref().and_then(|events| events.labels().get(resource, view.claim));
+            let label = custom.map(|label| label.to_string()).or_else(|| info.label.clone());
+            ClientInfo { label, ..info.clone() }
         });
-        ClaimInfo::new(view, about)
+        ClaimInfo::new(view, info)
     }
 }
 
@@ -366,17 +367,15 @@ mod tests {
 
     const CLIENT: u64 = 7;
 
-    fn about(pid: u32) -> ClientInfo {
+    fn client_info(pid: u32) -> ClientInfo {
         ClientInfo { host: "h".into(), pid, program: "p".into(), label: None }
     }
 
     fn open(store: &MemoryStore, client: u64, pid: u32) -> (Requester, UnboundedReceiver<Event>) {
-        let world = World::with_thread("memory").unwrap();
-        let opened =
-            Requester::open(
-                (&world, client, about(pid)),
-                async |context| Ok(store.engine(context)),
-            );
+        let runtime = World::with_thread("memory").unwrap();
+        let opened = Requester::open((&runtime, client, client_info(pid)), async |context| {
+            Ok(store.engine(context))
+        });
         opened.now_or_never().expect("opening does not wait").unwrap()
     }
 
@@ -402,23 +401,23 @@ mod tests {
         engine: &Requester,
         serial: u64,
     ) -> impl Future<Output = Result<ClaimReply, Error>> + use<> {
-        let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
-        engine.claim(request(serial, Operation::Claim(ask)))
+        let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+        engine.claim(request(serial, Operation::Claim(options)))
     }
 
     fn renew(engine: &Requester, serial: u64) -> Result<RenewReply, Error> {
-        now(engine.renew(request(serial, Operation::Renew { detached: false, tokens: 0 })))
+        poll_once(engine.renew(request(serial, Operation::Renew { detached: false, tokens: 0 })))
     }
 
     fn release(engine: &Requester, serial: u64) -> Result<ReleaseReply, Error> {
-        now(engine.release(request(
+        poll_once(engine.release(request(
             serial,
             Operation::Release(ReleaseMode::Own { keep: Duration::ZERO }),
         )))
     }
 
-    fn now<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        answer.now_or_never().expect("a store that is not frozen replies at once")
+    fn poll_once<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        future.now_or_never().expect("a store that is not frozen replies at once")
     }
 
     fn is_granted(reply: Result<ClaimReply, Error>) -> bool {
@@ -428,17 +427,17 @@ mod tests {
     #[test]
     fn requests_need_no_runtime() {
         let engine = engine(&MemoryStore::new());
-        assert!(is_granted(now(claim(&engine, 1))));
+        assert!(is_granted(poll_once(claim(&engine, 1))));
         assert!(matches!(renew(&engine, 1), Ok(RenewReply::Renewed(_))));
-        assert_eq!(now(engine.list(Instant::FAR)).unwrap().len(), 1);
+        assert_eq!(poll_once(engine.list(Instant::FAR)).unwrap().len(), 1);
     }
 
     #[test]
-    fn an_expired_holder_is_lost_and_the_waiter_is_granted_by_an_event() {
+    fn waiter_is_granted_when_holder_expires() {
         let store = MemoryStore::new();
         let (engine, mut events) = open(&store, CLIENT, 1);
-        now(claim(&engine, 1)).unwrap();
-        now(claim(&engine, 2)).unwrap();
+        poll_once(claim(&engine, 1)).unwrap();
+        poll_once(claim(&engine, 2)).unwrap();
         store.expire(&name());
         assert_eq!(renew(&engine, 1).unwrap(), RenewReply::Lost);
         assert!(
@@ -448,69 +447,69 @@ mod tests {
     }
 
     #[test]
-    fn an_event_may_use_the_store_that_it_comes_from() {
-        let (told, done) = std::sync::mpsc::channel();
+    fn event_handler_may_call_back_into_store() {
+        let (sender, done) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let store = MemoryStore::new();
-            let same = store.clone();
-            let events = EventSender::new(move |_| same.fail(None));
-            let world = World::with_thread("memory").unwrap();
-            let context = Context { world, client: CLIENT, about: about(1), events };
+            let clone = store.clone();
+            let events = EventSender::new(move |_| clone.fail(None));
+            let runtime = World::with_thread("memory").unwrap();
+            let context = Context { world: runtime, client: CLIENT, about: client_info(1), events };
             let engine = store.engine(context);
-            let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+            let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
             for serial in [1, 2] {
-                engine.send(request(serial, Operation::Claim(ask)));
+                engine.send(request(serial, Operation::Claim(options)));
             }
             store.expire(&name());
             engine.send(request(2, Operation::Release(ReleaseMode::Own { keep: Duration::ZERO })));
-            told.send(()).unwrap();
+            sender.send(()).unwrap();
         });
         done.recv_timeout(Duration::from_secs(20))
             .expect("the store must not be locked while it delivers events");
     }
 
     #[test]
-    fn a_frozen_store_answers_and_acts_after_the_thaw() {
+    fn frozen_store_executes_requests_after_thaw() {
         let store = MemoryStore::new();
         let engine = engine(&store);
         store.freeze();
-        let mut answer = Box::pin(claim(&engine, 1));
-        assert!((&mut answer).now_or_never().is_none());
+        let mut future = Box::pin(claim(&engine, 1));
+        assert!((&mut future).now_or_never().is_none());
         assert!(engine.inspect(name(), Instant::FAR).now_or_never().is_none());
         store.thaw();
-        assert!(is_granted(now(answer)));
-        assert_eq!(now(engine.inspect(name(), Instant::FAR)).unwrap().holders.len(), 1);
+        assert!(is_granted(poll_once(future)));
+        assert_eq!(poll_once(engine.inspect(name(), Instant::FAR)).unwrap().holders.len(), 1);
     }
 
     #[test]
-    fn a_failing_store_answers_its_error_and_does_nothing() {
+    fn failing_store_returns_error_and_changes_nothing() {
         let store = MemoryStore::new();
         let engine = engine(&store);
         store.fail(Some(Error::unavailable("on demand")));
-        assert_eq!(now(claim(&engine, 1)).unwrap_err().kind(), ErrorKind::Unavailable);
+        assert_eq!(poll_once(claim(&engine, 1)).unwrap_err().kind(), ErrorKind::Unavailable);
         store.fail(None);
-        assert!(is_granted(now(claim(&engine, 2))), "the failed claim must have no effect");
+        assert!(is_granted(poll_once(claim(&engine, 2))), "the failed claim must have no effect");
     }
 
     #[test]
-    fn a_name_is_one_store_and_a_new_store_is_another() {
-        let (one, same) =
+    fn only_stores_with_same_name_share_locks() {
+        let (one, same_name) =
             (engine(&MemoryStore::named("tests: a")), engine(&MemoryStore::named("tests: a")));
         let others = [engine(&MemoryStore::named("tests: b")), engine(&MemoryStore::new())];
-        assert!(is_granted(now(claim(&one, 1))));
-        assert!(!is_granted(now(claim(&same, 2))));
-        assert!(others.iter().all(|other| is_granted(now(claim(other, 2)))));
+        assert!(is_granted(poll_once(claim(&one, 1))));
+        assert!(!is_granted(poll_once(claim(&same_name, 2))));
+        assert!(others.iter().all(|other| is_granted(poll_once(claim(other, 2)))));
     }
 
     #[test]
-    fn a_client_that_is_gone_is_forgotten_once_it_holds_nothing() {
+    fn dropped_client_is_pruned_once_it_holds_nothing() {
         let store = MemoryStore::new();
-        let gone = engine(&store);
-        now(claim(&gone, 1)).unwrap();
-        drop(gone);
+        let dropped = engine(&store);
+        poll_once(claim(&dropped, 1)).unwrap();
+        drop(dropped);
         let (other, _events) = open(&store, 8, 2);
         assert_eq!(
-            now(other.inspect(name(), Instant::FAR)).unwrap().holders[0]
+            poll_once(other.inspect(name(), Instant::FAR)).unwrap().holders[0]
                 .about
                 .as_ref()
                 .unwrap()
@@ -523,27 +522,27 @@ mod tests {
     }
 
     #[test]
-    fn records_that_ran_out_unnoticed_do_not_pile_up() {
+    fn expired_records_do_not_accumulate() {
         let store = MemoryStore::new();
         let engine = engine(&store);
         for serial in 0..1000 {
             let mut terms = LeaseTerms { ttl: Duration::from_nanos(1), ..terms() };
             terms.place_life = terms.ttl;
-            let ask = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
-            let request = request(serial, Operation::Claim(ask));
+            let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
+            let request = request(serial, Operation::Claim(options));
             let resource = ResourceName::new(&format!("r{serial}")).unwrap();
-            now(engine.claim(Request { resource, terms, ..request })).unwrap();
+            poll_once(engine.claim(Request { resource, terms, ..request })).unwrap();
         }
         assert!(store.state().table.len() < 100);
     }
 
     #[test]
-    fn a_goodbye_ends_the_events() {
+    fn closed_client_receives_no_events() {
         let store = MemoryStore::new();
         let (engine, mut events) = open(&store, CLIENT, 1);
-        now(claim(&engine, 1)).unwrap();
-        now(claim(&engine, 2)).unwrap();
-        now(engine.close()).unwrap();
+        poll_once(claim(&engine, 1)).unwrap();
+        poll_once(claim(&engine, 2)).unwrap();
+        poll_once(engine.close()).unwrap();
         store.expire(&name());
         assert_eq!(events.try_recv().unwrap_err(), TryRecvError::Empty);
         assert_eq!(release(&engine, 2).unwrap(), ReleaseReply::Released);

@@ -29,7 +29,7 @@ pub use crate::url::clean_url;
 use crate::engine::{Answer, Context, Engine};
 use crate::error::Error;
 use crate::url::{CredentialSource, Scheme, Url, with_comment_hint};
-use fallback::{Config, Fallback, FallbackEngine, Parts};
+use fallback::{Config, Fallback, FallbackEngine, FallbackParams};
 use leasehold_core::Timing;
 use std::sync::Arc;
 
@@ -65,11 +65,11 @@ pub const COMPILED: &[&str] = &[
 /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) for an engine that is not in this
 /// build, and the errors of the engine.
 pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    open_as(url, CredentialSource::default(), context).await
+    open_with_credentials(url, CredentialSource::default(), context).await
 }
 
 /// Like [`open`], with credentials that replace those of the URL.
-pub(crate) async fn open_as(
+pub(crate) async fn open_with_credentials(
     url: &str,
     credentials: CredentialSource,
     context: Context,
@@ -99,9 +99,11 @@ async fn open_scheme(
             Ok(redis::redlock::RedlockEngine::connect_as(url, credentials, context).await?)
         }
         #[cfg(feature = "postgres")]
-        Some(Scheme::Postgres) => postgres::connect_as(url, credentials, context).await,
+        Some(Scheme::Postgres) => {
+            postgres::connect_with_credentials(url, credentials, context).await
+        }
         #[cfg(feature = "mysql")]
-        Some(Scheme::MySql) => mysql::connect_as(url, credentials, context).await,
+        Some(Scheme::MySql) => mysql::connect_with_credentials(url, credentials, context).await,
         #[cfg(feature = "etcd")]
         Some(Scheme::Etcd) => etcd::connect_as(url, credentials, context).await,
         #[cfg(feature = "zookeeper")]
@@ -113,8 +115,8 @@ async fn open_scheme(
         #[cfg(feature = "_simulation")]
         None if parsed.scheme_name() == "simulated" => simulated::connect(url, context).await,
         #[allow(unreachable_patterns, reason = "a build may have every engine")]
-        Some(scheme) => Err(lacks(scheme.feature())),
-        None => Err(unknown(parsed.scheme_name())),
+        Some(scheme) => Err(missing_feature(scheme.feature())),
+        None => Err(unknown_scheme(parsed.scheme_name())),
     }
 }
 
@@ -151,29 +153,29 @@ pub(crate) async fn open_both(
 ) -> Result<Arc<dyn Engine>, Error> {
     let fallback = match fallback {
         Fallback::Store(url) => Fallback::Store(clean_url(&url)?),
-        alone => alone,
+        other => other,
     };
-    let Config { first, first_name, second, spans, reach, alone } =
-        Config::read(&clean_url(url)?, fallback)?;
+    let Config { first, first_name, second, timeouts, reach, local_unsafe } =
+        Config::parse(&clean_url(url)?, fallback)?;
     let open_first = Box::new(move |context| -> Answer<Arc<dyn Engine>> {
         let (first, credentials) = (first.clone(), credentials.clone());
-        Box::pin(async move { open_as(&first, credentials, context).await })
+        Box::pin(async move { open_with_credentials(&first, credentials, context).await })
     });
-    let parts = Parts { first_name, open_first, timing, spans, reach, alone };
-    FallbackEngine::connect(parts, context, |context| {
+    let params = FallbackParams { first_name, open_first, timing, timeouts, reach, local_unsafe };
+    FallbackEngine::connect(params, context, |context| {
         Box::pin(async move { open(&second, context).await })
     })
     .await
 }
 
-fn lacks(feature: &str) -> Error {
+fn missing_feature(feature: &str) -> Error {
     Error::unsupported(format!(
         "this build has no engine for this URL: enable the feature {feature:?} of the leasehold crate, or install the CLI with --all-features"
     ))
 }
 
-pub(crate) fn unknown(scheme: &str) -> Error {
-    let known = "expected memory:, sqlite:PATH, redis://, rediss://, redis+unix:, redis+sentinel://, redis+cluster://, redlock://, postgres://, mysql://, etcd://, zookeeper://, s3://, gs://, az:// or kubernetes://";
+pub(crate) fn unknown_scheme(scheme: &str) -> Error {
+    let expected = "expected memory:, sqlite:PATH, redis://, rediss://, redis+unix:, redis+sentinel://, redis+cluster://, redlock://, postgres://, mysql://, etcd://, zookeeper://, s3://, gs://, az:// or kubernetes://";
     let hint = match scheme {
         "http" => "for etcd write etcd://HOST:2379, for object storage s3://BUCKET; ",
         "https" => {
@@ -187,9 +189,9 @@ pub(crate) fn unknown(scheme: &str) -> Error {
         _ => "",
     };
     // Do not echo an invalid scheme: it may be part of a password.
-    let is_legal = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    if scheme.is_empty() || !scheme.chars().all(is_legal) {
-        return Error::config(format!("the URL must start with a scheme and a colon; {known}"));
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    if scheme.is_empty() || !scheme.chars().all(is_valid) {
+        return Error::config(format!("the URL must start with a scheme and a colon; {expected}"));
     }
-    Error::config(format!("unknown URL scheme {scheme:?}; {hint}{known}"))
+    Error::config(format!("unknown URL scheme {scheme:?}; {hint}{expected}"))
 }

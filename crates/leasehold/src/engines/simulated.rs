@@ -4,7 +4,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler};
 use crate::engines::record::batch_statement::{self as batch, StatementKind};
-use crate::engines::record::link::{Link, Opener, Work};
+use crate::engines::record::link::{IoTask, Link, Opener};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::world::simulation::{NetworkResponse, SimulatedPool};
@@ -92,22 +92,22 @@ struct SimulatedOpener {
 impl Opener for SimulatedOpener {
     type Session = SimulatedPool;
 
-    async fn open(self: &Arc<Self>) -> Result<(SimulatedPool, Work), Error> {
+    async fn open(self: &Arc<Self>) -> Result<(SimulatedPool, IoTask), Error> {
         let pool = SimulatedPool::new().ok_or_else(|| Error::config("no simulator is running"))?;
         let first = self.listener.map_or(Statement::Connect, |client| Statement::Listen { client });
         let response = self.send(pool, &first).await.ok().filter(|it| it.status == 200);
         let response = response.ok_or_else(|| Error::unavailable("the connection was refused"))?;
         let Some(mut stream) = response.stream else { return Ok((pool, Box::pin(pending()))) };
         let claims = self.claims.clone();
-        let work = Box::pin(async move {
+        let io_task = Box::pin(async move {
             while let Some(message) = stream.recv().await {
-                claims.notified(&String::from_utf8_lossy(&message));
+                claims.on_notification(&String::from_utf8_lossy(&message));
             }
         });
-        Ok((pool, work))
+        Ok((pool, io_task))
     }
 
-    fn place(&self) -> String {
+    fn endpoint(&self) -> String {
         self.url.clone()
     }
 }
@@ -138,8 +138,8 @@ impl BatchDatabase for SimulatedOpener {
         link: &Link<SimulatedPool>,
         statement: &batch::Statement,
     ) -> Result<Write, Error> {
-        let row = self.query(link, serializable(statement)).await?.pop();
-        Ok(row.and_then(write).expect("only a batch skips rows"))
+        let row = self.query(link, to_serializable(statement)).await?.pop();
+        Ok(row.and_then(to_write).expect("only a batch skips rows"))
     }
 
     async fn execute_batch(
@@ -147,39 +147,39 @@ impl BatchDatabase for SimulatedOpener {
         link: &Link<SimulatedPool>,
         statements: &[&batch::Statement],
     ) -> Result<Vec<Option<Write>>, BatchError> {
-        let batch = Statement::Batch(statements.iter().copied().map(serializable).collect());
-        Ok(self.query(link, batch).await?.into_iter().map(write).collect())
+        let batch = Statement::Batch(statements.iter().copied().map(to_serializable).collect());
+        Ok(self.query(link, batch).await?.into_iter().map(to_write).collect())
     }
 }
 
-fn serializable(statement: &batch::Statement) -> Statement {
+fn to_serializable(statement: &batch::Statement) -> Statement {
     let (name, text) = (statement.name.as_str().into(), statement.text.clone());
     let (version, time_base) = (statement.version, statement.time_base_micros());
     let notifications = statement.notifications.iter();
     match statement.kind {
         StatementKind::Load => Statement::Load { name },
-        StatementKind::Create => Statement::Create { name, text, place: statement.place.clone() },
+        StatementKind::Create => Statement::Create { name, text, place: statement.entry.clone() },
         StatementKind::Swap => Statement::Swap {
             name,
             row: Row { version, time_base, text, ..Row::default() },
             valid_for: statement.valid_for_micros(),
             notifications: notifications
-                .map(|it| (it.client, it.message.clone(), it.token))
+                .map(|it| (it.client, it.message.clone(), it.token_offset))
                 .collect(),
         },
     }
 }
 
-fn write(row: Row) -> Option<Write> {
+fn to_write(row: Row) -> Option<Write> {
     match row.outcome {
-        RowOutcome::Unchanged => Some(Write::Conflict(stored(row))),
+        RowOutcome::Unchanged => Some(Write::Conflict(to_stored(row))),
         RowOutcome::Replaced => Some(Write::Done(row.version)),
-        RowOutcome::Appended => Some(Write::Appended(stored(row))),
+        RowOutcome::Appended => Some(Write::Appended(to_stored(row))),
         RowOutcome::Skipped => None,
     }
 }
 
-fn stored(row: Row) -> Stored {
+fn to_stored(row: Row) -> Stored {
     let instant = |micros: u64| Instant::from_nanos(micros * 1000);
     let Row { version, token_base, text, time_base, now, .. } = row;
     let Some(time_base) = time_base.map(instant) else { return Stored::absent() };
@@ -198,7 +198,7 @@ impl SimulatedDatabase {
 
 impl RecordStore for SimulatedDatabase {
     const NAME: &'static str = "simulated";
-    const DECIDES: bool = true;
+    const CAN_ARBITRATE_FALLBACK: bool = true;
 
     fn notifies(&self) -> bool {
         true
@@ -208,8 +208,8 @@ impl RecordStore for SimulatedDatabase {
         Some(&self.batcher.scheduler)
     }
 
-    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        self.batcher.execute(batch::Statement::create(name, text, place)).await
+    async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
+        self.batcher.execute(batch::Statement::create(name, text, entry)).await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -222,7 +222,7 @@ impl RecordStore for SimulatedDatabase {
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let rows = self.query(Statement::List { after: after.into() }).await?;
-        Ok(rows.into_iter().map(|row| (row.name.clone(), stored(row))).collect())
+        Ok(rows.into_iter().map(|row| (row.name.clone(), to_stored(row))).collect())
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
@@ -230,7 +230,7 @@ impl RecordStore for SimulatedDatabase {
         self.query(Statement::Remove { records }).await.map(drop)
     }
 
-    fn suspect(&self, _: &ResourceName) {
+    fn on_timeout(&self, _: &ResourceName) {
         self.batcher.scheduler.check_connections();
     }
 

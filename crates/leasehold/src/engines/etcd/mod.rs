@@ -18,7 +18,7 @@ mod timers;
 use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::leases::{self, Keep, Leases};
+use crate::engines::record::leases::{self, LeaseTracker, Retention};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
@@ -71,7 +71,7 @@ pub(crate) async fn connect_as(
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
     link.session().await.map_err(failed)?;
     let world = context.world.clone();
-    let (leases, expiries) = (Leases::default(), Mutex::default());
+    let (leases, expiries) = (LeaseTracker::default(), Mutex::default());
     let (client, timers, unanswered) =
         (context.client, TimerBudget::new(world.now()), AtomicUsize::new(0));
     let store = Etcd { link, prefix, client, world, leases, timers, expiries, unanswered };
@@ -97,7 +97,7 @@ fn read(
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let (opener, prefix) =
         read(url, CredentialSource::default(), context, &Claims::new(context.events.clone()))?;
-    Ok(format!("{} {prefix}", crate::engines::record::link::Opener::place(&opener)))
+    Ok(format!("{} {prefix}", crate::engines::record::link::Opener::endpoint(&opener)))
 }
 
 struct Etcd {
@@ -105,7 +105,7 @@ struct Etcd {
     prefix: String,
     client: u64,
     world: World,
-    leases: Leases,
+    leases: LeaseTracker,
     timers: TimerBudget,
     /// Keyed by a record's retention time in seconds, which is a power of two.
     expiries: Mutex<BTreeMap<u64, Expiry>>,
@@ -156,10 +156,10 @@ impl Etcd {
     }
 
     /// Returns the id of an etcd lease that keeps a record for as long as `keep` requires.
-    async fn expiry(&self, session: &Session, keep: Keep) -> Result<i64, Error> {
+    async fn expiry(&self, session: &Session, keep: Retention) -> Result<i64, Error> {
         let span = match keep {
-            Keep::AtLeast(span) => span,
-            Keep::Exactly(span) => {
+            Retention::AtLeast(span) => span,
+            Retention::Exactly(span) => {
                 let ttl = span.as_secs_f64().ceil() as i64;
                 return Ok(grant(session, ttl).await?.id);
             }
@@ -183,7 +183,7 @@ impl Etcd {
     async fn write(
         &self,
         name: &ResourceName,
-        keep: Option<Keep>,
+        keep: Option<Retention>,
         request: impl Fn(Option<i64>) -> TxnRequest,
     ) -> Result<Result<u64, Stored>, Error> {
         let session = self.link.session().await?;
@@ -219,8 +219,8 @@ impl Etcd {
     async fn age(&self, name: &ResourceName, kvs: &[KeyValue]) -> Duration {
         // A record with appended entries has waiters.
         let [record] = kvs else { return Duration::ZERO };
-        let kept = text_of(record).ok().and_then(|text| self.leases.kept_for(name, text));
-        let Some(Keep::Exactly(span)) = kept else { return Duration::ZERO };
+        let kept = text_of(record).ok().and_then(|text| self.leases.retention(name, text));
+        let Some(Retention::Exactly(span)) = kept else { return Duration::ZERO };
         let Ok(session) = self.link.session().await else { return Duration::ZERO };
         let request = LeaseRequest { id: record.lease, keys: false };
         let Ok(lease) = lease_state(&session, request).await else { return Duration::ZERO };
@@ -319,9 +319,9 @@ fn delete(RangeRequest { key, range_end }: RangeRequest) -> RequestOp {
 
 impl RecordStore for Etcd {
     const NAME: &'static str = "etcd";
-    const SWEEPS: Option<Duration> = None;
+    const SWEEP_INTERVAL: Option<Duration> = None;
     /// Each appended request remains a key until the record's next write, which long leases delay.
-    const APPENDS_UP_TO: Duration = Duration::from_secs(60);
+    const MAX_APPEND_TTL: Duration = Duration::from_secs(60);
     const APPENDS_EXPIRE: bool = true;
 
     fn notifies(&self) -> bool {
@@ -352,10 +352,11 @@ impl RecordStore for Etcd {
                 failure: claim.into_iter().chain([read]).collect(),
             }
         };
-        let keep = || self.leases.kept_for(name, text).unwrap_or(Keep::AtLeast(Duration::ZERO));
+        let keep =
+            || self.leases.retention(name, text).unwrap_or(Retention::AtLeast(Duration::ZERO));
         Ok(match self.write(name, (!text.is_empty()).then(keep), request).await? {
             Ok(version) => {
-                self.leases.wrote(name, text, (version, sent));
+                self.leases.on_write(name, text, (version, sent));
                 Write::Done(version)
             }
             Err(stored) if place.is_empty() => Write::Conflict(stored),
@@ -383,8 +384,8 @@ impl RecordStore for Etcd {
             range_end,
             ..Compare::default()
         };
-        let kept_for = self.leases.kept_for(name, change.text);
-        let mut text = self.leases.stamped(name, change.text);
+        let kept_for = self.leases.retention(name, change.text);
+        let mut text = self.leases.add_stamps(name, change.text);
         let timer =
             if kept_for.is_some() { self.start_timer(name, &mut text).await? } else { None };
         let request = |lease| {
@@ -398,7 +399,7 @@ impl RecordStore for Etcd {
                 vec![put(key.clone(), &*text, kept_for.and(lease)), delete(places)]
             };
             success.extend(timer.clone());
-            let inboxes = Notification::by_client(change.notifications).into_iter();
+            let inboxes = Notification::group_by_client(change.notifications).into_iter();
             success.extend(
                 inboxes.map(|(client, text)| put(inbox(&self.prefix, client), text, lease)),
             );
@@ -407,10 +408,10 @@ impl RecordStore for Etcd {
         };
         // Notifications need only a short retention.
         let keep = kept_for
-            .or((!change.notifications.is_empty()).then_some(Keep::AtLeast(Duration::ZERO)));
+            .or((!change.notifications.is_empty()).then_some(Retention::AtLeast(Duration::ZERO)));
         Ok(match self.write(name, keep, request).await? {
             Ok(version) => {
-                self.leases.wrote(name, &text, (version, change.time_base.unwrap_or(sent)));
+                self.leases.on_write(name, &text, (version, change.time_base.unwrap_or(sent)));
                 Write::Done(version)
             }
             Err(stored) => Write::Conflict(stored),
@@ -450,12 +451,12 @@ impl RecordStore for Etcd {
         try_join_all(stored).await
     }
 
-    fn suspect(&self, _: &ResourceName) {
-        self.link.suspect();
+    fn on_timeout(&self, _: &ResourceName) {
+        self.link.reconnect();
     }
 
     /// Otherwise each short-lived process would leave an etcd lease behind for its longest TTL.
-    async fn retire(&self) {
+    async fn clean_up(&self) {
         let Ok(session) = self.link.session().await else { return };
         let expiries = std::mem::take(&mut *self.expiries.lock().await);
         // A write that is still in flight may carry another client's grant.

@@ -3,7 +3,7 @@
 use super::messages::{WatchEvent, WatchResponse};
 use super::session::{EtcdChannel, Session, cause, explain};
 use super::write_number;
-use crate::engines::record::link::{Opener, Work};
+use crate::engines::record::link::{IoTask, Opener};
 use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
@@ -50,7 +50,7 @@ impl EtcdOpener {
         WatchedInbox { key: inbox, claims }: WatchedInbox,
         world: &World,
     ) -> Result<EtcdOpener, Error> {
-        let servers = Servers::read(own, 2379, credentials)
+        let servers = Servers::from_url(own, 2379, credentials)
             .filter(|servers| servers.path.is_empty())
             .ok_or_else(unreadable)?;
         own.reject_unknown("prefix, tls, ca, cert and key")?;
@@ -77,7 +77,7 @@ impl EtcdOpener {
     }
 
     /// Connects to the first of a server's addresses that responds.
-    async fn open_server(&self, host: &str) -> Result<(Session, Work), Error> {
+    async fn open_server(&self, host: &str) -> Result<(Session, IoTask), Error> {
         let (name, port) = host_and_port(host);
         let addresses =
             dial::resolve(name, port).await.map_err(|error| dial::connect_error(host, error))?;
@@ -86,7 +86,7 @@ impl EtcdOpener {
         dial::first_success(&self.world, attempts).await.unwrap_or_else(none)
     }
 
-    async fn open_at(&self, host: &str, address: SocketAddr) -> Result<(Session, Work), Error> {
+    async fn open_at(&self, host: &str, address: SocketAddr) -> Result<(Session, IoTask), Error> {
         let server = self.endpoint(host, &address.to_string())?;
         let unreachable = |error: tonic::transport::Error| {
             #[cfg(feature = "tls")]
@@ -115,7 +115,7 @@ impl EtcdOpener {
     }
 
     #[cfg(feature = "_simulation")]
-    async fn open_simulated(&self, pool: SimulatedPool) -> Result<(Session, Work), Error> {
+    async fn open_simulated(&self, pool: SimulatedPool) -> Result<(Session, IoTask), Error> {
         let watching = pool.call("/etcdserverpb.Watch/Watch", self.inbox.clone().into()).await;
         let stream = watching.ok().and_then(|response| response.stream);
         let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
@@ -155,23 +155,23 @@ impl Service<Uri> for Dialer {
 /// Delivers the notifications that were put into an inbox.
 fn deliver(claims: &Claims, events: Vec<WatchEvent>) {
     for kv in events.into_iter().filter(|event| event.kind == 0).filter_map(|event| event.kv) {
-        claims.delivered(&String::from_utf8_lossy(&kv.value), write_number(kv.mod_revision));
+        claims.on_notifications(&String::from_utf8_lossy(&kv.value), write_number(kv.mod_revision));
     }
 }
 
 impl Opener for EtcdOpener {
     type Session = Session;
 
-    async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
+    async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
         #[cfg(feature = "_simulation")]
         if let Some(pool) = SimulatedPool::new() {
             return self.open_simulated(pool).await;
         }
         let open = |which: usize| self.open_server(&self.servers.hosts[which]);
-        self.servers.login.source.on_login(self.servers.first(&self.world, open).await)
+        self.servers.login.source.on_login(self.servers.open_first(&self.world, open).await)
     }
 
-    fn place(&self) -> String {
+    fn endpoint(&self) -> String {
         self.servers.hosts.join(", ")
     }
 }

@@ -9,7 +9,7 @@ use super::messages::{LeaseRequest, RangeRequest, RequestOp};
 use super::{Etcd, SPARE, grant, lease_state, put};
 use crate::engines::record::leases;
 use crate::engines::record::stamps::{self, Stamp};
-use crate::engines::record::store::{Stored, ZERO};
+use crate::engines::record::store::{Stored, TIME_ZERO};
 use crate::error::Error;
 use futures_util::future::{join, join_all};
 use leasehold_core::table::Record;
@@ -53,7 +53,7 @@ impl Etcd {
         if unstamped.is_empty() {
             return Ok(None);
         }
-        let mut record = Record::read(text, ZERO, 1).unwrap_or_default();
+        let mut record = Record::read(text, TIME_ZERO, 1).unwrap_or_default();
         let delay = record.holds.iter().map(|hold| hold.lock_delay).max().unwrap_or_default();
         let ends = record.leases().map(|(lease, _, end)| (lease, *end));
         let ends: Vec<_> = ends.filter(|(lease, _)| unstamped.contains(lease)).collect();
@@ -62,10 +62,10 @@ impl Etcd {
             return Ok(None);
         };
         // Safe: the times in `text` count from before this request, and the timer starts after it.
-        let ttl = Duration::from_secs((last.since(ZERO) + delay + SPARE).as_secs());
+        let ttl = Duration::from_secs((last.since(TIME_ZERO) + delay + SPARE).as_secs());
         let id = grant(&*self.link.session().await?, ttl.as_secs().cast_signed()).await?.id;
         for (lease, end) in ends {
-            stamps::write(text, lease, Stamp::Timer { id, early: (ZERO + ttl).since(end) });
+            stamps::write(text, lease, Stamp::Timer { id, early: (TIME_ZERO + ttl).since(end) });
         }
         Ok(Some(put(self.timer_key(id), "", Some(id))))
     }
@@ -78,7 +78,7 @@ impl Etcd {
         attached: i64,
     ) -> Stored {
         let unknown =
-            stamps::read(&stored.text).filter(|(lease, _)| !self.leases.knows(name, lease));
+            stamps::read(&stored.text).filter(|(lease, _)| !self.leases.has_measured(name, lease));
         let ids: BTreeSet<i64> = unknown
             .filter_map(
                 |(_, stamp)| if let Stamp::Timer { id, .. } = stamp { Some(id) } else { None },
@@ -93,7 +93,7 @@ impl Etcd {
         let (timers, record_end) = join(join_all(timers), record_end).await;
         let timers: Vec<(i64, Instant)> = timers.into_iter().flatten().collect();
         let stored = Stored { now: leases::now(&self.world), ..stored };
-        self.leases.measured(name, stored, |lease, end, stamp| {
+        self.leases.measure(name, stored, |lease, end, stamp| {
             let by_timer = timers.iter().find_map(|(timer, expiry)| match *stamp {
                 Some(Stamp::Timer { id, early }) if id == *timer => Some(expiry.before(early)),
                 _ => None,

@@ -1,6 +1,6 @@
 //! The configuration of a fallback, from the URLs of its two stores.
 
-use super::Spans;
+use super::Timeouts;
 use crate::engine::Reach;
 use crate::error::Error;
 use crate::url::{Scheme, Url, is_same_option, with_options};
@@ -43,41 +43,41 @@ pub(crate) struct Config {
     /// The first URL without secrets.
     pub(crate) first_name: Arc<str>,
     pub(crate) second: String,
-    pub(crate) spans: Spans,
+    pub(crate) timeouts: Timeouts,
     pub(crate) reach: Reach,
-    pub(crate) alone: bool,
+    pub(crate) local_unsafe: bool,
 }
 
 /// Locks with a fallback have their own keys. They therefore never exclude a client without a
 /// fallback, so that this misconfiguration is noticed early.
-const PREFIX: &str = "fallback:";
+const KEY_PREFIX: &str = "fallback:";
 
 /// For tests only: shortens the access lease.
-const ACCESS_LEASE: &str = "access_lease_ms";
+const LEASE_OPTION: &str = "access_lease_ms";
 
 /// For tests only: names the first store, which tests reach at several addresses.
-const NAME: &str = "first_store";
+const NAME_OPTION: &str = "first_store";
 
 impl Config {
     /// Parses both URLs. Fails if the first store does not support a fallback.
-    pub(crate) fn read(url: &str, fallback: Fallback) -> Result<Config, Error> {
-        let alone = fallback == Fallback::LocalUnsafe;
+    pub(crate) fn parse(url: &str, fallback: Fallback) -> Result<Config, Error> {
+        let local_unsafe = fallback == Fallback::LocalUnsafe;
         let second = if let Fallback::Store(url) = fallback { url } else { "memory:".to_owned() };
-        let (second, span) = take_option(&second, ACCESS_LEASE);
-        let (second, name) = take_option(&second, NAME);
-        let spans = span
-            .and_then(|span| span.parse().ok())
-            .map_or(Spans::DEFAULT, |ms| Spans::new(Duration::from_millis(ms)));
+        let (second, millis) = take_option(&second, LEASE_OPTION);
+        let (second, name) = take_option(&second, NAME_OPTION);
+        let timeouts = millis
+            .and_then(|millis| millis.parse().ok())
+            .map_or(Timeouts::DEFAULT, |ms| Timeouts::new(Duration::from_millis(ms)));
         let scheme = Url::parse(url).scheme();
         let first = match scheme {
             Some(Scheme::Memory) => url.to_owned(),
             #[cfg(feature = "_simulation")]
             None if url.starts_with("simulated:") => url.to_owned(),
             Some(scheme) if scheme.is_redis() => {
-                if alone {
+                if local_unsafe {
                     url.to_owned()
                 } else {
-                    with_own_keys(url)
+                    with_key_prefix(url)
                 }
             }
             _ => {
@@ -88,49 +88,49 @@ impl Config {
         };
         let first_name = name.unwrap_or_else(|| Url::parse(url).fallback_identity()).into();
         let reach = if scheme == Some(Scheme::Memory) { Reach::Process } else { Reach::Network };
-        Ok(Config { first, first_name, second, spans, reach, alone })
+        Ok(Config { first, first_name, second, timeouts, reach, local_unsafe })
     }
 }
 
 /// Removes the option `name` from a URL, and returns its value.
 fn take_option(url: &str, name: &str) -> (String, Option<String>) {
-    let Some((place, options)) = url.split_once('?') else { return (url.to_owned(), None) };
-    let (own, rest): (Vec<&str>, Vec<&str>) = options
+    let Some((base, options)) = url.split_once('?') else { return (url.to_owned(), None) };
+    let (matching, rest): (Vec<&str>, Vec<&str>) = options
         .split('&')
         .partition(|option| is_same_option(option.split('=').next().unwrap_or_default(), name));
-    let rest = with_options(place, &rest);
+    let rest = with_options(base, &rest);
     let value = |option: &&str| option.split_once('=').map_or("", |(_, value)| value).to_owned();
-    (rest, own.first().map(value))
+    (rest, matching.first().map(value))
 }
 
-fn with_own_keys(url: &str) -> String {
+fn with_key_prefix(url: &str) -> String {
     let (url, prefix) = take_option(url, "prefix");
     let separator = if url.contains('?') { '&' } else { '?' };
-    format!("{url}{separator}prefix={}{PREFIX}", prefix.as_deref().unwrap_or("leasehold:"))
+    format!("{url}{separator}prefix={}{KEY_PREFIX}", prefix.as_deref().unwrap_or("leasehold:"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(url: &str) -> Config {
-        Config::read(url, "postgres://h/db".into()).unwrap()
+    fn parse(url: &str) -> Config {
+        Config::parse(url, "postgres://h/db".into()).unwrap()
     }
 
     #[test]
-    fn locks_with_a_fall_back_have_their_own_keys() {
-        assert_eq!(read("redis://h").first, "redis://h?prefix=leasehold:fallback:");
+    fn fallback_locks_have_their_own_key_prefix() {
+        assert_eq!(parse("redis://h").first, "redis://h?prefix=leasehold:fallback:");
         assert_eq!(
-            read("redlock://a,b,c?max_ttl=1s&prefix=x%3A").first,
+            parse("redlock://a,b,c?max_ttl=1s&prefix=x%3A").first,
             "redlock://a,b,c?max_ttl=1s&prefix=x%3Afallback:"
         );
-        assert!(Config::read("postgres://h/db", "mysql://h/db".into()).is_err());
+        assert!(Config::parse("postgres://h/db", "mysql://h/db".into()).is_err());
     }
 
     #[test]
-    fn the_own_options_of_a_fall_back_are_not_the_databases() {
-        let second = format!("postgres://h/db?{ACCESS_LEASE}=500&sslmode=disable&{NAME}=a");
-        let config = Config::read("redis://h", second.as_str().into()).unwrap();
+    fn fallback_options_are_removed_from_database_url() {
+        let second = format!("postgres://h/db?{LEASE_OPTION}=500&sslmode=disable&{NAME_OPTION}=a");
+        let config = Config::parse("redis://h", second.as_str().into()).unwrap();
         assert_eq!(
             (&*config.second, &*config.first_name),
             ("postgres://h/db?sslmode=disable", "a")
@@ -138,12 +138,12 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_one_store_have_the_same_name_for_it_without_a_secret() {
-        assert_eq!(*read("redis://me:hunter2@h/3").first_name, *"redis://h/3");
+    fn first_store_name_omits_credentials() {
+        assert_eq!(*parse("redis://me:hunter2@h/3").first_name, *"redis://h/3");
         assert_eq!(
-            *read("redis+unix:///run/a b?db=1&user=me&password=hunter2").first_name,
+            *parse("redis+unix:///run/a b?db=1&user=me&password=hunter2").first_name,
             *"redis+unix:///run/a%20b?db=1"
         );
-        assert_eq!(*read("redis+unix:///r?Password=hunter2").first_name, *"redis+unix:///r");
+        assert_eq!(*parse("redis+unix:///r?Password=hunter2").first_name, *"redis+unix:///r");
     }
 }

@@ -7,12 +7,12 @@
 mod access;
 mod config;
 mod health;
-mod parts;
+mod params;
 mod replies;
 
 pub(crate) use config::Config;
 pub use config::Fallback;
-pub(crate) use parts::{Parts, Spans};
+pub(crate) use params::{FallbackParams, Timeouts};
 
 use crate::engine::{
     Answer, Capabilities, Context, DeferEvents, Engine, EventSender, Inspection, Operation, Reply,
@@ -34,45 +34,45 @@ pub(crate) struct FallbackEngine {
 }
 
 struct Shared {
-    parts: Parts,
+    params: FallbackParams,
     context: Context,
     first: OnceLock<Arc<dyn Engine>>,
     second: OnceLock<Arc<dyn Engine>>,
     state: Mutex<State>,
     /// Notified when a claim waits for an access lease, or the first store's health changes.
-    changed: Notify,
+    lease_wakeup: Notify,
     /// Notified when a request to the first store fails, or completes while that store is not up.
-    suspected: Notify,
+    health_wakeup: Notify,
 }
 
 struct State {
     lease: AccessLease,
     health: Health,
     /// The time and result of the first store's last reply. Recorded only while it is not up.
-    served: Option<(Instant, Result<(), Error>)>,
-    claims: FxHashMap<ClaimId, Sent>,
+    last_outcome: Option<(Instant, Result<(), Error>)>,
+    claims: FxHashMap<ClaimId, SentClaim>,
     /// Claims that wait for an access lease.
     waiting: Vec<Request>,
     last_use: Instant,
     /// When the next failback starts. This is the same moment in all processes.
-    moves_at: Instant,
+    failback_at: Instant,
     /// Until when the database may still have an access lease of this process.
-    listed_until: Instant,
+    registered_until: Instant,
     /// The result of the last access request.
-    heard: Result<Option<AccessReply>, Error>,
+    last_reply: Result<Option<AccessReply>, Error>,
     closed: bool,
 }
 
 /// A claim never moves to the other store once it was sent: the driver makes a new claim there.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct SentClaim {
     store: WhichStore,
     epoch: u16,
-    place_life: Duration,
+    entry_ttl: Duration,
     /// From this instant on, no guard of this claim reports itself held.
     may_hold_until: Instant,
     /// Until when its last request may be granted. `None` after a release, when no grant counts.
-    asked_until: Option<Instant>,
+    grantable_until: Option<Instant>,
 }
 
 enum Route {
@@ -80,7 +80,7 @@ enum Route {
     /// The claim was first sent in an earlier epoch.
     Stale,
     /// The process currently has no access to a store that can serve the claim.
-    None,
+    NoAccess,
 }
 
 impl FallbackEngine {
@@ -92,7 +92,7 @@ impl FallbackEngine {
     /// # Cancel safety
     /// Dropping the future leaves nothing behind.
     pub(crate) async fn connect(
-        parts: Parts,
+        params: FallbackParams,
         context: Context,
         open_second: impl FnOnce(Context) -> Answer<Arc<dyn Engine>>,
     ) -> Result<Arc<dyn Engine>, Error> {
@@ -100,36 +100,36 @@ impl FallbackEngine {
         let state = State {
             lease: AccessLease::default(),
             health: Health::Up,
-            served: None,
+            last_outcome: None,
             claims: FxHashMap::default(),
             waiting: Vec::new(),
             last_use: now,
-            moves_at: Instant::from_nanos(0),
-            listed_until: now,
-            heard: Ok(None),
+            failback_at: Instant::from_nanos(0),
+            registered_until: now,
+            last_reply: Ok(None),
             closed: false,
         };
         let (first, second, state) = (OnceLock::new(), OnceLock::new(), Mutex::new(state));
-        let (changed, suspected) = (Notify::new(), Notify::new());
-        let shared = Shared { parts, context, first, second, state, changed, suspected };
+        let (lease_wakeup, health_wakeup) = (Notify::new(), Notify::new());
+        let shared = Shared { params, context, first, second, state, lease_wakeup, health_wakeup };
         // Dropping the engine stops the background tasks, even if this future is cancelled.
         let engine = Arc::new(FallbackEngine { shared: Arc::new(shared) });
         let shared = &engine.shared;
-        let second = open_second(shared.context_of(WhichStore::Second)).await?;
-        shared.parts.check_reach(second.capabilities())?;
+        let second = open_second(shared.context_for(WhichStore::Second)).await?;
+        shared.params.check_reach(second.capabilities())?;
         shared.second.get_or_init(|| second);
-        if !shared.parts.alone {
-            shared.check_others().await?;
-            shared.world().spawn(access::keep(Arc::clone(shared)));
+        if !shared.params.local_unsafe {
+            shared.check_other_clients().await?;
+            shared.runtime().spawn(access::maintain_lease(Arc::clone(shared)));
         }
         if let Err(error) = shared.open_first().await {
             if error.kind() != crate::error::ErrorKind::Unavailable {
                 return Err(error);
             }
             shared.state().health = Health::Down(error);
-            shared.suspected.notify_one();
+            shared.health_wakeup.notify_one();
         }
-        shared.world().spawn(health::keep(Arc::clone(shared)));
+        shared.runtime().spawn(health::monitor(Arc::clone(shared)));
         Ok(engine)
     }
 }
@@ -146,7 +146,7 @@ impl fmt::Debug for FallbackEngine {
 
 impl Drop for FallbackEngine {
     fn drop(&mut self) {
-        self.shared.end();
+        self.shared.mark_closed();
     }
 }
 
@@ -179,13 +179,13 @@ impl Engine for FallbackEngine {
             return Some(request.refuse(Error::unavailable("the connection was closed")));
         }
         let store = match request.operation {
-            Operation::Claim(_) => match self.shared.admit(&mut state, &request) {
+            Operation::Claim(_) => match self.shared.route_claim(&mut state, &request) {
                 Route::Forward(store) => store,
                 Route::Stale => return Some(Reply::Claim(Ok(ClaimReply::Stale))),
-                Route::None => {
+                Route::NoAccess => {
                     state.waiting.retain(|waiting| waiting.claim != request.claim);
                     state.waiting.push(request);
-                    self.shared.changed.notify_one();
+                    self.shared.lease_wakeup.notify_one();
                     return None;
                 }
             },
@@ -194,12 +194,13 @@ impl Engine for FallbackEngine {
             }
             Operation::Renew { .. } => match state.claims.get(&request.claim) {
                 Some(sent) => sent.store,
-                None => return self.shared.send_for_another(request),
+                None => return self.shared.send_as_operator(request),
             },
-            Operation::Release(mode) => match self.shared.end_claim(&mut state, &request, mode) {
+            Operation::Release(mode) => match self.shared.route_release(&mut state, &request, mode)
+            {
                 Some(Ok(store)) => store,
                 Some(Err(reply)) => return Some(reply),
-                None => return self.shared.send_for_another(request),
+                None => return self.shared.send_as_operator(request),
             },
         };
         drop(state);
@@ -208,7 +209,7 @@ impl Engine for FallbackEngine {
 
     fn forget(&self, claim: ClaimId) {
         let mut state = self.shared.state();
-        state.last_use = self.shared.world().now();
+        state.last_use = self.shared.runtime().now();
         let sent = state.claims.remove(&claim);
         drop(state);
         if let Some(store) = sent.and_then(|sent| self.shared.store(sent.store)) {
@@ -219,18 +220,18 @@ impl Engine for FallbackEngine {
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            let (store, epoch) = shared.in_use(deadline).await?;
+            let (store, epoch) = shared.active_store(deadline).await?;
             store.inspect(resource, deadline).await.map(|lock| replies::with_epoch(lock, epoch))
         })
     }
 
-    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             // After a change of store, the caller times out, and then watches the other store.
             let (store, epoch) =
-                shared.in_use(shared.world().now() + Duration::from_secs(2)).await?;
-            store.watch(resource, seen).await.map(|lock| replies::with_epoch(lock, epoch))
+                shared.active_store(shared.runtime().now() + Duration::from_secs(2)).await?;
+            store.watch(resource, previous).await.map(|lock| replies::with_epoch(lock, epoch))
         })
     }
 
@@ -242,7 +243,7 @@ impl Engine for FallbackEngine {
     fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            let (store, epoch) = shared.in_use(deadline).await?;
+            let (store, epoch) = shared.active_store(deadline).await?;
             let (locks, usage) = store.list_with_usage(deadline).await?;
             Ok((locks.into_iter().map(|lock| replies::with_epoch(lock, epoch)).collect(), usage))
         })
@@ -250,7 +251,7 @@ impl Engine for FallbackEngine {
 
     fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
         let shared = Arc::clone(&self.shared);
-        Box::pin(async move { shared.in_use(deadline).await?.0.generation(deadline).await })
+        Box::pin(async move { shared.active_store(deadline).await?.0.generation(deadline).await })
     }
 
     fn resize(
@@ -261,7 +262,7 @@ impl Engine for FallbackEngine {
     ) -> Answer<Option<u32>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            let (store, _) = shared.in_use(deadline).await?;
+            let (store, _) = shared.active_store(deadline).await?;
             store.resize(resource, permits, deadline).await
         })
     }
@@ -279,7 +280,7 @@ impl Engine for FallbackEngine {
     fn close(&self) -> Answer<()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            shared.leave().await;
+            shared.close_and_leave().await;
             // Ignore the first store's error: it may be down.
             let (_, closed) = futures_util::future::join(
                 async {
@@ -300,7 +301,7 @@ impl Shared {
         self.state.locked()
     }
 
-    fn world(&self) -> &World {
+    fn runtime(&self) -> &World {
         &self.context.world
     }
 
@@ -312,11 +313,11 @@ impl Shared {
     }
 
     /// Returns the context for opening a store, whose events then pass through this engine.
-    fn context_of(self: &Arc<Shared>, which: WhichStore) -> Context {
+    fn context_for(self: &Arc<Shared>, which: WhichStore) -> Context {
         let shared: Weak<Shared> = Arc::downgrade(self);
         let events = EventSender::new(move |event| {
             if let Some(shared) = shared.upgrade() {
-                shared.hear(which, event);
+                shared.on_event(which, event);
             }
         });
         let events = events.and_capacity_to(&self.context.events);
@@ -324,13 +325,13 @@ impl Shared {
     }
 
     async fn open_first(self: &Arc<Shared>) -> Result<(), Error> {
-        let store = (self.parts.open_first)(self.context_of(WhichStore::First)).await?;
+        let store = (self.params.open_first)(self.context_for(WhichStore::First)).await?;
         self.first.get_or_init(|| store);
         Ok(())
     }
 
-    fn access(&self, state: &State, now: Instant) -> Option<Access> {
-        if !self.parts.alone {
+    fn current_access(&self, state: &State, now: Instant) -> Option<Access> {
+        if !self.params.local_unsafe {
             return state.lease.access(now);
         }
         let store = if state.health.is_down() { WhichStore::Second } else { WhichStore::First };
@@ -338,21 +339,21 @@ impl Shared {
     }
 
     /// Returns how much longer the access lease lets a claim hold its lock.
-    fn left(&self, state: &State, now: Instant, sent: &Sent) -> Duration {
-        if self.parts.alone { Duration::MAX } else { state.lease.left(now, sent.epoch) }
+    fn access_left(&self, state: &State, now: Instant, sent: &SentClaim) -> Duration {
+        if self.params.local_unsafe { Duration::MAX } else { state.lease.left(now, sent.epoch) }
     }
 
     /// Chooses the store for a claim, and records the claim.
-    fn admit(&self, state: &mut State, request: &Request) -> Route {
-        let now = self.world().now();
+    fn route_claim(&self, state: &mut State, request: &Request) -> Route {
+        let now = self.runtime().now();
         state.last_use = now;
-        let Some(access) = self.access(state, now) else { return Route::None };
-        let sent = Sent {
+        let Some(access) = self.current_access(state, now) else { return Route::NoAccess };
+        let sent = SentClaim {
             store: access.store,
             epoch: access.epoch,
-            place_life: request.terms.place_life,
+            entry_ttl: request.terms.place_life,
             may_hold_until: now,
-            asked_until: Some(now + request.terms.place_life),
+            grantable_until: Some(now + request.terms.place_life),
         };
         if state
             .claims
@@ -365,24 +366,24 @@ impl Shared {
         // this request.
         let too_short = access.end.since(now) < request.terms.place_life;
         if too_short
-            || self.moves_back(state, now)
+            || self.is_failing_back(state, now)
             || (access.store == WhichStore::First && state.health.is_down())
         {
-            return Route::None;
+            return Route::NoAccess;
         }
-        state.claims.entry(request.claim).or_insert(sent).asked_until = sent.asked_until;
+        state.claims.entry(request.claim).or_insert(sent).grantable_until = sent.grantable_until;
         Route::Forward(access.store)
     }
 
     /// Returns the store for a release, or an immediate reply. `None` for another client's claim.
-    fn end_claim(
+    fn route_release(
         &self,
         state: &mut State,
         request: &Request,
         mode: ReleaseMode,
     ) -> Option<Result<WhichStore, Reply>> {
-        let waits = state.waiting.iter().position(|waiting| waiting.claim == request.claim);
-        let waiting = waits.map(|at| state.waiting.swap_remove(at));
+        let position = state.waiting.iter().position(|waiting| waiting.claim == request.claim);
+        let waiting = position.map(|index| state.waiting.swap_remove(index));
         if let Some(waiting) = &waiting {
             self.reply(
                 waiting,
@@ -393,21 +394,21 @@ impl Shared {
             return waiting.map(|_| Err(Reply::Release(Ok(ReleaseReply::Absent))));
         };
         if matches!(mode, ReleaseMode::Own { .. }) {
-            (sent.may_hold_until, sent.asked_until) = (self.world().now(), None);
+            (sent.may_hold_until, sent.grantable_until) = (self.runtime().now(), None);
         }
         let store = sent.store;
-        if !state.health.is_up() || self.moves_back(state, self.world().now()) {
+        if !state.health.is_up() || self.is_failing_back(state, self.runtime().now()) {
             // The access lease may be given up once all holds have ended.
-            self.changed.notify_one();
+            self.lease_wakeup.notify_one();
         }
         Some(Ok(store))
     }
 
     /// Sends a request about another client's claim to the store in use.
-    fn send_for_another(self: &Arc<Shared>, request: Request) -> Option<Reply> {
+    fn send_as_operator(self: &Arc<Shared>, request: Request) -> Option<Reply> {
         let shared = Arc::clone(self);
-        self.world().spawn(async move {
-            let reply = match shared.in_use(request.deadline).await {
+        self.runtime().spawn(async move {
+            let reply = match shared.active_store(request.deadline).await {
                 Ok((store, _)) => store.send(request.clone()),
                 Err(error) => Some(request.refuse(error)),
             };
@@ -423,17 +424,17 @@ impl Shared {
             return Some(request.refuse(self.state().health.error()));
         };
         let (claim, reply) = (request.claim, store.send(request)?);
-        Some(self.translate(&mut self.state(), (which, claim), reply))
+        Some(self.translate_reply(&mut self.state(), (which, claim), reply))
     }
 
     fn reply(&self, request: &Request, reply: Reply) {
         self.context.events.send(request.reply_event(reply));
     }
 
-    fn end(&self) {
+    fn mark_closed(&self) {
         self.state().closed = true;
-        self.changed.notify_one();
-        self.suspected.notify_one();
+        self.lease_wakeup.notify_one();
+        self.health_wakeup.notify_one();
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::TOKENS;
 use crate::engine::Inspection;
-use crate::engines::record::store::{Stored, ZERO};
+use crate::engines::record::store::{Stored, TIME_ZERO};
 use crate::engines::record::text;
 use crate::net::http;
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -101,7 +101,7 @@ pub(super) fn with_record(
     before: Option<&Lease>,
     now: u64,
 ) -> Value {
-    let view = Record::read(record, ZERO, 1).unwrap_or_default().view(ZERO);
+    let view = Record::read(record, TIME_ZERO, 1).unwrap_or_default().view(TIME_ZERO);
     let left = view.holders.iter().chain(&view.waiters).map(|claim| claim.left).max();
     let since = view.holders.first().map_or(Duration::ZERO, |holder| holder.since);
     let stored = Stored { version: 1, token_base: 1, text: record.to_owned(), ..Stored::absent() };

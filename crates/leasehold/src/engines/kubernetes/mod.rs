@@ -20,9 +20,9 @@ use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::admission::QueueLimit;
-use crate::engines::record::leases::{self, Leases, StoreTimes};
-use crate::engines::record::spelling::{is_reserved, spelled};
-use crate::engines::record::store::{Change, Claims, Pace, RecordStore, Stored, Write};
+use crate::engines::record::leases::{self, LeaseTracker, StoreTimes};
+use crate::engines::record::name_encoding::{encode_name, is_reserved};
+use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored, Write};
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
@@ -56,7 +56,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         api: Api::new(cluster, &context.world).map_err(failed)?,
         lease_names: address.lease_names,
         world: context.world.clone(),
-        measured: Leases::default(),
+        measured: LeaseTracker::default(),
         clock: StoreClock::default(),
         stamps_updates: OnceLock::new(),
         known: Mutex::default(),
@@ -124,7 +124,7 @@ struct Namespace {
     api: Api,
     lease_names: Option<LeaseNames>,
     world: World,
-    measured: Leases,
+    measured: LeaseTracker,
     clock: StoreClock,
     /// The cached result of [`timestamps_updates`].
     stamps_updates: OnceLock<bool>,
@@ -142,7 +142,7 @@ impl Namespace {
     fn lease_name(&self, name: &ResourceName) -> String {
         let name = name.as_str();
         let is_literal = self.lease_names == Some(LeaseNames::Literal) && is_reserved(name);
-        if is_literal { name.to_owned() } else { spelled(name) }
+        if is_literal { name.to_owned() } else { encode_name(name) }
     }
 
     fn remember(&self, name: &ResourceName, lease: Lease) {
@@ -167,7 +167,7 @@ impl Namespace {
                 Err(Error::config(why))
             }
             Some((_, text)) => {
-                let stored = self.measured.measured_at(name, Stored { text, ..free }, times);
+                let stored = self.measured.measure_with_clock(name, Stored { text, ..free }, times);
                 Ok((stored, self.measured.is_overdue(name, now, times)))
             }
             None if lease.holder.is_empty() => Ok((free, false)),
@@ -199,7 +199,7 @@ impl Namespace {
         }
         let is_overdue = stamp.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
         let (text, blocker) = (lease.holder.clone(), Some(Blocker { by: None, lease_left }));
-        (Stored { version: Stored::BLOCKED, text, blocker, ..free }, is_overdue)
+        (Stored { version: Stored::FOREIGN_VERSION, text, blocker, ..free }, is_overdue)
     }
 
     fn times(&self, lease: &Lease) -> StoreTimes {
@@ -221,7 +221,7 @@ impl Namespace {
         if !is_overdue {
             return Ok(stored);
         }
-        self.clock.read(&self.api.http, try_to_create(&self.api)).await;
+        self.clock.refresh(&self.api.http, try_to_create(&self.api)).await;
         Ok(self.stored(name, lease)?.0)
     }
 
@@ -292,20 +292,23 @@ impl Namespace {
 impl RecordStore for Kubernetes {
     const NAME: &'static str = "kubernetes";
     /// Each sweep fetches all leases of the namespace that have a record.
-    const SWEEPS: Option<Duration> = Some(Duration::from_secs(60));
-    const LONGEST_BEAT: Duration = Duration::from_secs(10);
+    const SWEEP_INTERVAL: Option<Duration> = Some(Duration::from_secs(60));
+    const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-    const QUEUE: QueueLimit = QueueLimit::HTTP;
+    const QUEUE_LIMIT: QueueLimit = QueueLimit::HTTP;
     /// A poll sends no request. It keeps the watch open, which reports each change at once.
-    const PACE: Pace =
-        Pace { first: Duration::from_secs(1), last: Duration::from_secs(2), slows_down: true };
+    const POLLING: Polling =
+        Polling { base: Duration::from_secs(1), max: Duration::from_secs(2), backoff: true };
 
-    fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
+    fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         let times = self.shared.clock.times(&self.shared.api.http, None);
-        self.shared.measured.likely(name, stored, times).filter(|_| stored.blocker.is_none())
+        self.shared
+            .measured
+            .with_likely_ends(name, stored, times)
+            .filter(|_| stored.blocker.is_none())
     }
 
-    async fn change_pushed(&self) {
+    async fn wait_for_push(&self) {
         self.shared.followed.changed.notified().await;
     }
 
@@ -330,7 +333,7 @@ impl RecordStore for Kubernetes {
         let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
         let is_new = !text.is_empty() && !shared.known.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
-            shared.measured.wrote(name, text, (write, sent));
+            shared.measured.on_write(name, text, (write, sent));
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)
@@ -340,10 +343,10 @@ impl RecordStore for Kubernetes {
         let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
         let is_last =
             shared.known.locked().get(name).is_some_and(|last| last.write == change.version);
-        let text = shared.measured.stamped(name, change.text);
+        let text = shared.measured.add_stamps(name, change.text);
         if is_last && let Some(write) = shared.write(name, &text).await? {
             let base = change.time_base.unwrap_or(sent);
-            shared.measured.wrote(name, &text, (write, base));
+            shared.measured.on_write(name, &text, (write, base));
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)
@@ -384,7 +387,7 @@ impl RecordStore for Kubernetes {
         Ok(records)
     }
 
-    async fn changed(
+    async fn load_changed(
         &self,
         seen: &[(ResourceName, u64)],
     ) -> Result<Vec<(ResourceName, Stored)>, Error> {
@@ -395,7 +398,7 @@ impl RecordStore for Kubernetes {
         Ok(last.collect())
     }
 
-    fn suspect(&self, _: &ResourceName) {
+    fn on_timeout(&self, _: &ResourceName) {
         self.shared.api.http.reconnect();
     }
 

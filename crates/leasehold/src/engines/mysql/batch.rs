@@ -5,8 +5,11 @@
 //! the batch is sent again without the locked rows. New rows are written separately from existing
 //! ones: an insert can wait for a gap lock, and must not keep other holders' rows locked meanwhile.
 
-use super::session::{Executed, ScriptError, Session};
-use super::{NOW, SAME_FORMAT, TOKENS, WRITABLE, column, errors, not_replaced, select, stored};
+use super::session::{QueryResult, ScriptError, Session};
+use super::{
+    NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE, column, errors, not_replaced, parse_row,
+    select_sql,
+};
 use crate::engines::record::batch::BatchError;
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::store::{Change, Stored, Write};
@@ -19,14 +22,14 @@ pub(super) async fn execute(
     statements: &[&Statement],
 ) -> Result<Vec<Option<Write>>, BatchError> {
     let writes: Vec<&Statement> = statements.iter().copied().filter(|it| it.is_write()).collect();
-    let read = select(&format!("name IN ({})", names(statements)));
-    if let Some(outcome) = write(session, Some(guard(&writes)), &writes, &read).await? {
+    let read = select_sql(&format!("name IN ({})", name_list(statements)));
+    if let Some(outcome) = run_writes(session, Some(guard_sql(&writes)), &writes, &read).await? {
         return Ok(statements.iter().map(|it| outcome.result(it, &writes)).collect());
     }
 
-    let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &names(&writes))]);
-    let found = session.run_script(vec![unlocked, read.clone()]).await.map_err(failed)?;
-    let (unlocked, records) = (names_in(&found[0])?, records_in(&found[1])?);
+    let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &name_list(&writes))]);
+    let results = session.run_script(vec![unlocked, read.clone()]).await.map_err(batch_error)?;
+    let (unlocked, records) = (parse_names(&results[0])?, parse_records(&results[1])?);
     let is_new = |it: &Statement| {
         it.kind == StatementKind::Create && !records.contains_key(it.name.as_str())
     };
@@ -34,14 +37,14 @@ pub(super) async fn execute(
     existing.retain(|it| unlocked.contains(it.name.as_str()));
     // Rows that were unlocked a moment ago are worth waiting for: in a busy table, another client
     // is always committing some of them.
-    let unguarded = async |writes: &[&Statement]| {
-        let outcome = write(session, None, writes, &read).await?;
+    let write_unguarded = async |writes: &[&Statement]| {
+        let outcome = run_writes(session, None, writes, &read).await?;
         Ok::<_, BatchError>(outcome.expect("only a guard stops a script"))
     };
-    let updated = unguarded(&existing).await?;
+    let updated = write_unguarded(&existing).await?;
     let inserted = match &new[..] {
         [] => None,
-        new => match unguarded(new).await {
+        new => match write_unguarded(new).await {
             // The first part is committed, so only the new rows are retried.
             Err(BatchError::RolledBack(_)) if !existing.is_empty() => None,
             outcome => Some(outcome?),
@@ -74,7 +77,7 @@ impl Outcome {
         };
         Some(match (self.log.get(&index), record) {
             (Some(0), _) => not_replaced(statement, stored()),
-            (Some(version), _) => Write::Done(version * TOKENS),
+            (Some(version), _) => Write::Done(version * TOKENS_PER_WRITE),
             // The row is new, and other clients have at most appended queue entries since.
             (None, Some(record)) if record.text.starts_with(&statement.text) => {
                 Write::Done(record.token_base)
@@ -87,57 +90,60 @@ impl Outcome {
 }
 
 /// Runs the guard, the writes and `read` in one round trip. `None` if the guard failed.
-async fn write(
+async fn run_writes(
     session: &Session,
     guard: Option<String>,
     writes: &[&Statement],
     read: &str,
 ) -> Result<Option<Outcome>, BatchError> {
     if writes.is_empty() {
-        let results = session.run_script(vec![read.to_owned()]).await.map_err(failed)?;
-        return Ok(Some(Outcome { log: FxHashMap::default(), records: records_in(&results[0])? }));
+        let results = session.run_script(vec![read.to_owned()]).await.map_err(batch_error)?;
+        return Ok(Some(Outcome {
+            log: FxHashMap::default(),
+            records: parse_records(&results[0])?,
+        }));
     }
     let (is_guarded, mut script) = (guard.is_some(), Vec::from_iter(guard));
     let begin =
         fill(include_str!("sql/begin_batch.sql"), &[("{writable}", WRITABLE), ("{now}", NOW)]);
-    script.extend([begin, put(writes)]);
-    let committed = script.len();
+    script.extend([begin, put_sql(writes)]);
+    let read_index = script.len();
     script.extend([read.to_owned(), "SELECT @leasehold_log".to_owned()]);
     let results = match session.run_script(script).await {
         Ok(results) => results,
         Err(ScriptError { index: 0, error }) if is_guarded && errors::is_from_guard(&error) => {
             return Ok(None);
         }
-        Err(ScriptError { index, error }) if index >= committed => Err(error.maybe_done())?,
-        Err(error) => Err(failed(error))?,
+        Err(ScriptError { index, error }) if index >= read_index => Err(error.maybe_done())?,
+        Err(error) => Err(batch_error(error))?,
     };
-    let unreadable = || Error::unexpected_reply("the server did not report the writes of a batch");
-    let log = results[committed + 1].rows.first().and_then(|row| column::<String>(row, 0).ok());
-    let log = log.as_deref().and_then(read_log).ok_or_else(unreadable)?;
-    let records = records_in(&results[committed]).map_err(Error::maybe_done)?;
+    let missing_log = || Error::unexpected_reply("the server did not report the writes of a batch");
+    let log = results[read_index + 1].rows.first().and_then(|row| column::<String>(row, 0).ok());
+    let log = log.as_deref().and_then(parse_log).ok_or_else(missing_log)?;
+    let records = parse_records(&results[read_index]).map_err(Error::maybe_done)?;
     Ok(Some(Outcome { log, records }))
 }
 
-fn failed(ScriptError { error, .. }: ScriptError) -> BatchError {
+fn batch_error(ScriptError { error, .. }: ScriptError) -> BatchError {
     if errors::is_rolled_back(&error) { BatchError::RolledBack(error) } else { error.into() }
 }
 
-fn guard(writes: &[&Statement]) -> String {
+fn guard_sql(writes: &[&Statement]) -> String {
     // A swap of a missing row would insert it.
     let has_swaps = writes.iter().any(|it| it.kind == StatementKind::Swap);
     let counts = format!("{}{}", if has_swaps { "" } else { "0, " }, writes.len());
-    fill(include_str!("sql/guard.sql"), &[("{counts}", &counts), ("{names}", &names(writes))])
+    fill(include_str!("sql/guard.sql"), &[("{counts}", &counts), ("{names}", &name_list(writes))])
 }
 
-fn put(writes: &[&Statement]) -> String {
+fn put_sql(writes: &[&Statement]) -> String {
     let (swaps, creates): (Vec<&Statement>, Vec<&Statement>) =
         writes.iter().partition(|it| it.kind == StatementKind::Swap);
-    let (waiting, others): (Vec<&Statement>, Vec<&Statement>) =
-        creates.iter().partition(|it| !it.place.is_empty());
-    let may_create = format!("(body = '' OR {} AND {SAME_FORMAT})", is_one_of(&waiting, &others));
-    let may = case(&swaps, &may_create, |it| {
-        let (version, valid_for) = (it.version / TOKENS, it.valid_for_micros());
-        if it.valid_for == Change::ALWAYS {
+    let (appends, others): (Vec<&Statement>, Vec<&Statement>) =
+        creates.iter().partition(|it| !it.entry.is_empty());
+    let may_create = format!("(body = '' OR {} AND {SAME_FORMAT})", is_one_of(&appends, &others));
+    let may_write = case(&swaps, &may_create, |it| {
+        let (version, valid_for) = (it.version / TOKENS_PER_WRITE, it.valid_for_micros());
+        if it.valid_for == Change::NO_LIMIT {
             return format!("version = {version}");
         }
         format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
@@ -149,20 +155,20 @@ fn put(writes: &[&Statement]) -> String {
     });
     let values = [
         ("{appends}", &*format!("body <> '' AND {}", is_one_of(&creates, &swaps))),
-        ("{may}", &may),
-        ("{names}", &names(writes)),
-        ("{place}", &case(&waiting, "''", |it| literal(&it.place))),
+        ("{may}", &may_write),
+        ("{names}", &name_list(writes)),
+        ("{place}", &case(&appends, "''", |it| literal(&it.entry))),
         ("{rows}", &rows.collect::<Vec<_>>().join(",")),
     ];
     fill(include_str!("sql/put_batch.sql"), &values)
 }
 
 /// A condition that is true for the rows of `included`, and false for those of `excluded`.
-fn is_one_of(these: &[&Statement], others: &[&Statement]) -> String {
-    match (these, others) {
+fn is_one_of(included: &[&Statement], excluded: &[&Statement]) -> String {
+    match (included, excluded) {
         ([], _) => "FALSE".to_owned(),
         (_, []) => "TRUE".to_owned(),
-        _ => format!("name IN ({})", names(these)),
+        _ => format!("name IN ({})", name_list(included)),
     }
 }
 
@@ -175,24 +181,25 @@ fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> 
     format!("CASE name {}ELSE {default} END", statements.iter().map(when).collect::<String>())
 }
 
-fn read_log(log: &str) -> Option<FxHashMap<usize, u64>> {
-    let entry = |entry: &str| {
-        let (position, version) = entry.split_once(':')?;
+fn parse_log(log: &str) -> Option<FxHashMap<usize, u64>> {
+    let parse_entry = |parse_entry: &str| {
+        let (position, version) = parse_entry.split_once(':')?;
         Some((position.parse::<usize>().ok()?.checked_sub(1)?, version.parse().ok()?))
     };
-    log.split_whitespace().map(entry).collect()
+    log.split_whitespace().map(parse_entry).collect()
 }
 
 /// See [`RecordStore::remove`](crate::engines::record::store::RecordStore::remove). Skips locked rows.
 pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result<(), Error> {
-    let run = async |sql| session.run_script(vec![sql]).await.map_err(|failed| failed.error);
+    let run = async |sql| session.run_script(vec![sql]).await.map_err(|failure| failure.error);
     let all = literals(records.iter().map(|(name, _)| *name));
     let unlocked = run(fill(include_str!("sql/unlocked.sql"), &[("{names}", &all)])).await?;
-    let unlocked = names_in(&unlocked[0])?;
+    let unlocked = parse_names(&unlocked[0])?;
     if unlocked.is_empty() {
         return Ok(());
     }
-    let when = |&(name, version)| format!("WHEN {} THEN {} ", literal(name), version / TOKENS);
+    let when =
+        |&(name, version)| format!("WHEN {} THEN {} ", literal(name), version / TOKENS_PER_WRITE);
     let values = [
         ("{writable}", WRITABLE),
         ("{names}", &literals(unlocked.iter().map(String::as_str))),
@@ -201,12 +208,12 @@ pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result
     run(fill(include_str!("sql/remove.sql"), &values)).await.map(drop)
 }
 
-fn names_in(result: &Executed) -> Result<FxHashSet<String>, Error> {
+fn parse_names(result: &QueryResult) -> Result<FxHashSet<String>, Error> {
     result.rows.iter().map(|row| column(row, 0)).collect()
 }
 
-fn records_in(result: &Executed) -> Result<FxHashMap<String, Stored>, Error> {
-    result.rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
+fn parse_records(result: &QueryResult) -> Result<FxHashMap<String, Stored>, Error> {
+    result.rows.iter().map(|row| Ok((column(row, 5)?, parse_row(row)?))).collect()
 }
 
 /// Strips the comments from a statement, and substitutes its placeholders.
@@ -215,7 +222,7 @@ fn fill(template: &str, values: &[(&str, &str)]) -> String {
     values.iter().fold(sql, |sql, (placeholder, value)| sql.replace(placeholder, value))
 }
 
-fn names(statements: &[&Statement]) -> String {
+fn name_list(statements: &[&Statement]) -> String {
     literals(statements.iter().map(|statement| statement.name.as_str()))
 }
 

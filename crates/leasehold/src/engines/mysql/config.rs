@@ -1,7 +1,7 @@
 //! Parses a `mysql:` URL.
 
 use super::SCHEMA;
-use crate::engines::record::statements::pasteable;
+use crate::engines::record::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::CredentialSource;
@@ -16,7 +16,7 @@ pub(super) struct Target {
     /// True if the client falls back to plain text when the server has no usable TLS.
     pub(super) prefers_tls: bool,
     /// The server's address, for messages.
-    pub(super) place: String,
+    pub(super) endpoint: String,
     /// Replaces the user and the password for each new connection.
     pub(super) credentials: CredentialSource,
     #[cfg(feature = "tls")]
@@ -24,7 +24,7 @@ pub(super) struct Target {
 }
 
 /// The URL options that the driver does not know.
-const OPTIONS: &[&str] = &[
+const EXTRA_OPTIONS: &[&str] = &[
     "tls",
     "ssl",
     "ssl-mode",
@@ -40,28 +40,28 @@ const OPTIONS: &[&str] = &[
 
 impl Target {
     /// Parses a URL. Errors never include it, since it may contain a password.
-    pub(super) fn read(url: &str) -> Result<Target, Error> {
-        let mut own = StoreUrl::parse(url, OPTIONS)?;
-        let encrypted = own.wants_tls(wants_tls(&own)?)?;
-        if own.hosts.contains(',') {
+    pub(super) fn parse(url: &str) -> Result<Target, Error> {
+        let mut parsed = StoreUrl::parse(url, EXTRA_OPTIONS)?;
+        let encrypted = parsed.wants_tls(wants_tls(&parsed)?)?;
+        if parsed.hosts.contains(',') {
             return Err(Error::config("the URL names several servers: name only the primary"));
         }
-        let (name, port) = host_and_port(&own.hosts).ok_or_else(unreadable)?;
-        let name = decode(name).ok_or_else(unreadable)?;
+        let (name, port) = host_and_port(&parsed.hosts).ok_or_else(invalid_url)?;
+        let name = decode(name).ok_or_else(invalid_url)?;
         let name = if name.is_empty() { "localhost".to_owned() } else { name };
         let port = port.unwrap_or(3306);
-        let text = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
-        let database = own.path.split('/').nth(1).map(text).filter(|name| !name.is_empty());
+        let decode = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
+        let database = parsed.path.split('/').nth(1).map(decode).filter(|name| !name.is_empty());
         if database.is_none() {
             return Err(Error::config("the URL names no database: write mysql://HOST/DATABASE"));
         }
-        let (user, password) = own.login().unwrap_or_default();
-        let others = Opts::from_url(&format!("mysql://host/?{}", own.unknown.join("&")));
-        let builder = OptsBuilder::from_opts(others.map_err(of_option)?)
+        let (user, password) = parsed.login().unwrap_or_default();
+        let driver_options = Opts::from_url(&format!("mysql://host/?{}", parsed.unknown.join("&")));
+        let builder = OptsBuilder::from_opts(driver_options.map_err(option_error)?)
             .ip_or_hostname(&*name)
             .tcp_port(port)
-            .user(Some(text(user)).filter(|user| !user.is_empty()))
-            .pass(password.map(text))
+            .user(Some(decode(user)).filter(|user| !user.is_empty()))
+            .pass(password.map(decode))
             .db_name(database)
             .prefer_socket(false)
             .client_found_rows(false)
@@ -69,30 +69,30 @@ impl Target {
             // A firewall may silently drop an idle connection.
             .tcp_keepalive(Some(Duration::from_secs(10)));
         // The driver calls this option `socket`.
-        let builder = match own.get("unix_socket") {
+        let builder = match parsed.get("unix_socket") {
             Some(file) => builder.socket(Some(file)),
             None => builder,
         };
         let plain = Opts::from(builder.clone());
         // The driver's `require_ssl=true` makes TLS mandatory, and a Unix socket has no TLS.
-        let prefers_tls = own.prefers_tls
+        let prefers_tls = parsed.prefers_tls
             && !encrypted
             && cfg!(feature = "tls")
             && plain.ssl_opts().is_none()
             && plain.socket().is_none();
         if prefers_tls {
-            own.verify = Verify::Nothing;
+            parsed.verify = Verify::Nothing;
         }
         let options =
-            if encrypted || prefers_tls { with_tls(builder, &own)?.into() } else { plain };
-        let place = options.socket().map_or_else(|| format_address(&name, port), str::to_owned);
+            if encrypted || prefers_tls { with_tls(builder, &parsed)?.into() } else { plain };
+        let endpoint = options.socket().map_or_else(|| format_address(&name, port), str::to_owned);
         Ok(Target {
             options,
             prefers_tls,
-            place,
+            endpoint,
             credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]
-            url: own,
+            url: parsed,
         })
     }
 
@@ -110,7 +110,7 @@ impl Target {
     /// Connects. If TLS is only preferred and is unavailable, retries without it.
     pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
         match Conn::new(options.clone()).await {
-            Err(error) if self.prefers_tls && super::errors::lacks_tls(&error) => {
+            Err(error) if self.prefers_tls && super::errors::is_tls_unavailable(&error) => {
                 Conn::new(options.ssl_opts(None)).await
             }
             connected => connected,
@@ -118,29 +118,29 @@ impl Target {
     }
 
     /// The SQL that an administrator runs so that `user` (`NAME@HOST`) can use locks.
-    pub(super) fn set_up(&self, user: &str, read_only: bool) -> String {
+    pub(super) fn setup_sql(&self, user: &str, read_only: bool) -> String {
         let database = self.database();
         let privileges = if read_only { "SELECT" } else { "SELECT, INSERT, UPDATE, DELETE" };
-        let is_plain = database.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        let quote = if is_plain { "" } else { "`" };
+        let is_bare = database.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let quote = if is_bare { "" } else { "`" };
         let (name, host) = user.rsplit_once('@').unwrap_or((user, "%"));
         format!(
             "USE {quote}{database}{quote}; {} GRANT {privileges} ON leasehold_lock TO '{}'@'{host}';",
-            pasteable(SCHEMA),
+            one_line(SCHEMA),
             // The server treats a backslash as an escape character.
             name.replace('\\', "\\\\").replace('\'', "''"),
         )
     }
 }
 
-fn unreadable() -> Error {
+fn invalid_url() -> Error {
     Error::config(
         "the URL cannot be read: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25",
     )
 }
 
 /// The error for an option that is passed to the driver. It does not show the option's value.
-fn of_option(error: UrlError) -> Error {
+fn option_error(error: UrlError) -> Error {
     match error {
         UrlError::UnknownParameter { param } => {
             unknown_option(&param, "ssl-mode, ca, cert, key and socket")
@@ -148,15 +148,15 @@ fn of_option(error: UrlError) -> Error {
         UrlError::InvalidParamValue { param, .. } => {
             Error::config(format!("the option {param} of the URL cannot have this value"))
         }
-        _ => unreadable(),
+        _ => invalid_url(),
     }
 }
 
-fn wants_tls(own: &StoreUrl) -> Result<bool, Error> {
-    let accepts = own.get("sslaccept");
-    let mode = own.get("ssl-mode").map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
+fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
+    let ssl_accept = parsed.get("sslaccept");
+    let mode = parsed.get("ssl-mode").map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
     match mode.as_deref() {
-        None => match accepts {
+        None => match ssl_accept {
             None => Ok(false),
             Some("strict") => Ok(true),
             Some(_) => Err(Error::config("the option sslaccept is strict")),
@@ -170,31 +170,31 @@ fn wants_tls(own: &StoreUrl) -> Result<bool, Error> {
 }
 
 #[cfg(feature = "tls")]
-fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> {
+fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Error> {
     use mysql_async::{ClientIdentity, SslOpts};
     use std::path::PathBuf;
 
-    let roots = match own.ca_file() {
+    let roots = match parsed.ca_file() {
         // An unusable file is reported later, once a server has been reached.
         Some(file) => crate::net::tls::signing_certs(file).unwrap_or_default(),
-        None if own.verify == Verify::Nothing => Vec::new(),
+        None if parsed.verify == Verify::Nothing => Vec::new(),
         None => crate::net::tls::system_roots(),
     };
     let roots = roots.into_iter().map(|root| root.to_vec().into()).collect();
-    let identity = own.client_cert().map(|(certificate, key)| {
+    let identity = parsed.client_cert().map(|(certificate, key)| {
         ClientIdentity::new(PathBuf::from(certificate).into(), PathBuf::from(key).into())
     });
     let mut tls = SslOpts::default()
         .with_disable_built_in_roots(true)
         .with_root_certs(roots)
         .with_client_identity(identity);
-    let mode = own.get("ssl-mode").unwrap_or_default();
+    let mode = parsed.get("ssl-mode").unwrap_or_default();
     let any_host =
-        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.ca_file().is_some();
-    if own.verify == Verify::Nothing {
+        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && parsed.ca_file().is_some();
+    if parsed.verify == Verify::Nothing {
         // The driver needs a root certificate even if it verifies nothing.
         tls = tls.with_danger_accept_invalid_certs(true).with_disable_built_in_roots(false);
-    } else if any_host || own.verify == Verify::Chain {
+    } else if any_host || parsed.verify == Verify::Chain {
         // The driver detects a host name mismatch by this word in the error, which quotes the name.
         tls = tls
             .with_danger_skip_domain_validation(true)
@@ -213,8 +213,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_where_the_server_is_and_who_connects() {
-        for (url, place, user, password, database) in [
+    fn url_yields_endpoint_login_and_database() {
+        for (url, endpoint, user, password, database) in [
             ("mysql://u:p@h/db", "h:3306", "u", "p", "db"),
             ("mysql://u:p/w?rd@h:7/db", "h:7", "u", "p/w?rd", "db"),
             ("mysql://a%40b:p%40ss@[::1]/my%20db", "[::1]:3306", "a@b", "p@ss", "my db"),
@@ -223,8 +223,8 @@ mod tests {
             ("mysql+pymysql://u:p@/db?unix_socket=/run/my.sock", "/run/my.sock", "u", "p", "db"),
             ("mysql://u:p@s/s@h/db/", "h:3306", "u", "p@s/s", "db"),
         ] {
-            let Target { options, place: found, .. } = Target::read(url).unwrap();
-            assert_eq!(found, place, "{url}");
+            let Target { options, endpoint: actual, .. } = Target::parse(url).unwrap();
+            assert_eq!(actual, endpoint, "{url}");
             assert_eq!(
                 (options.user(), options.pass(), options.db_name()),
                 (Some(user), Some(password), Some(database)),
@@ -234,8 +234,8 @@ mod tests {
     }
 
     #[test]
-    fn an_option_that_does_not_work_is_named_and_a_password_is_not() {
-        for (url, words) in [
+    fn url_error_names_option_but_not_password() {
+        for (url, expected) in [
             ("mysql://u:hunter2@h", "names no database"),
             ("mysql://u:hunter2@a,b/db", "only the primary"),
             ("mysql://u:hunter2@h/db?nope=hunter2", "\"nope\""),
@@ -243,24 +243,24 @@ mod tests {
             ("mysql://u:hunter2@h/db?ssl-mode=MAYBE", "ssl-mode is DISABLED"),
             ("mysql://u:hunter2@h:x/db", "cannot be read"),
         ] {
-            let error = Target::read(url).err().unwrap();
-            assert!(error.to_string().contains(words), "{error}");
+            let error = Target::parse(url).err().unwrap();
+            assert!(error.to_string().contains(expected), "{error}");
             assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
         }
     }
 
     #[test]
-    fn an_administrator_can_paste_what_is_missing() {
-        let sql = Target::read("mysql://u@h/my-app").unwrap().set_up("o'neill@10.%", false);
+    fn setup_sql_is_one_line_with_quoted_names() {
+        let sql = Target::parse("mysql://u@h/my-app").unwrap().setup_sql("o'neill@10.%", false);
         assert!(sql.starts_with("USE `my-app`; CREATE TABLE IF NOT EXISTS leasehold_lock ("));
         assert!(sql.ends_with(" ON leasehold_lock TO 'o''neill'@'10.%';") && !sql.contains('\n'));
-        let sql = Target::read("mysql://u@h/app").unwrap().set_up("CORP\\joe@%", false);
+        let sql = Target::parse("mysql://u@h/app").unwrap().setup_sql("CORP\\joe@%", false);
         assert!(sql.ends_with(r" TO 'CORP\\joe'@'%';"), "{sql}");
     }
 
     #[test]
     fn every_option_may_follow_a_password() {
-        for name in OPTIONS {
+        for name in EXTRA_OPTIONS {
             assert!(crate::url::known::is_known_option(name), "{name}");
         }
     }

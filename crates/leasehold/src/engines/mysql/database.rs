@@ -5,10 +5,10 @@ use mysql_async::{Conn, Error as MyError};
 
 pub(super) const REMEDY: &str = "keep locks in a database of their own, such as leasehold, and name it in the URL of all clients at once";
 
-pub(super) const HARM: &str = "Flyway and Prisma refuse a database that is not empty, and with baselineOnMigrate Flyway silently skips the first migration";
+pub(super) const MIGRATION_RISK: &str = "Flyway and Prisma refuse a database that is not empty, and with baselineOnMigrate Flyway silently skips the first migration";
 
 /// Lists the tables of the connection's database that its user can see.
-pub(super) async fn tables(conn: &mut Conn) -> Result<Vec<String>, MyError> {
+pub(super) async fn list_tables(conn: &mut Conn) -> Result<Vec<String>, MyError> {
     conn.query("SHOW TABLES").await
 }
 
@@ -19,8 +19,8 @@ pub(super) fn is_dedicated(database: &str) -> bool {
     words.any(|word| ["leasehold", "lock", "locks"].contains(&word))
 }
 
-pub(super) fn warning(database: &str) -> String {
+pub(super) fn empty_database_warning(database: &str) -> String {
     format!(
-        "creating the table leasehold_lock in the empty database {database}: {HARM}; if this is an application's database, drop that table before it is migrated, and {REMEDY}"
+        "creating the table leasehold_lock in the empty database {database}: {MIGRATION_RISK}; if this is an application's database, drop that table before it is migrated, and {REMEDY}"
     )
 }

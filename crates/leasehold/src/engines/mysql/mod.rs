@@ -14,7 +14,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler};
 use crate::engines::record::batch_statement::Statement;
-use crate::engines::record::link::{Link, Opener, Work};
+use crate::engines::record::link::{IoTask, Link, Opener};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::net::dial;
@@ -24,7 +24,7 @@ use config::Target;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Params, Row, Value};
-use session::{Executed, IDLE_TIMEOUT, Session};
+use session::{IDLE_TIMEOUT, QueryResult, Session};
 use std::io::ErrorKind as IoErrorKind;
 use std::slice::from_ref;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -39,20 +39,21 @@ use std::sync::{Arc, LazyLock, OnceLock};
 /// # Cancel safety
 /// Dropping the future leaves nothing behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    connect_as(url, CredentialSource::default(), context).await
+    connect_with_credentials(url, CredentialSource::default(), context).await
 }
 
 /// Like [`connect`], with credentials that replace those of the URL.
-pub(crate) async fn connect_as(
+pub(crate) async fn connect_with_credentials(
     url: &str,
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
+    let target = Target::parse(url).map_err(|error| error.on(Mysql::NAME))?;
     let target = Target { credentials, ..target };
-    let door = Arc::new(Door::new(target, &context.world, context.events.is_read_only()));
+    let opener = Arc::new(MysqlOpener::new(target, &context.world, context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
-    let store = Mysql { batcher: Batcher::new(Arc::clone(&door), door, &context.world, &claims) };
+    let store =
+        Mysql { batcher: Batcher::new(Arc::clone(&opener), opener, &context.world, &claims) };
     store.batcher.link().session().await.map_err(|error| error.on(Mysql::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
@@ -60,8 +61,8 @@ pub(crate) async fn connect_as(
 /// Returns the server and database that a URL resolves to, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
-    let Target { options, place, .. } = Target::read(url)?;
-    Ok(format!("{place}/{}", options.db_name().unwrap_or_default()))
+    let Target { options, endpoint, .. } = Target::parse(url)?;
+    Ok(format!("{endpoint}/{}", options.db_name().unwrap_or_default()))
 }
 
 /// The server's time. `UNIX_TIMESTAMP` would be ambiguous for an hour each autumn.
@@ -73,13 +74,13 @@ const WRITABLE: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
 /// Creates the table. Also shown to users who may not create it.
 const SCHEMA: &str = include_str!("sql/schema.sql");
 
-const TOKENS: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
+const TOKENS_PER_WRITE: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
 
 struct Mysql {
-    batcher: Arc<Batcher<Door>>,
+    batcher: Arc<Batcher<MysqlOpener>>,
 }
 
-impl BatchDatabase for Door {
+impl BatchDatabase for MysqlOpener {
     /// An insert waits for a gap lock, which no statement can skip.
     const CREATES_CAN_BLOCK: bool = true;
 
@@ -92,16 +93,16 @@ impl BatchDatabase for Door {
 
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
         if statement.is_write() {
-            let session = Door::session(link).await?;
-            let Executed { affected, number, .. } =
+            let session = MysqlOpener::session(link).await?;
+            let QueryResult { affected, insert_id, .. } =
                 session.run(&PUT, put_values(statement)).await?;
-            if let (1.., Some(number @ 1..)) = (affected, number) {
-                return Ok(Write::Done(number * TOKENS));
+            if let (1.., Some(insert_id @ 1..)) = (affected, insert_id) {
+                return Ok(Write::Done(insert_id * TOKENS_PER_WRITE));
             }
         }
         let name = vec![Value::from(statement.name.as_str())];
-        let rows = self.query(link, &select("name = ?"), name).await?;
-        Ok(not_replaced(statement, rows.first().map_or(Ok(Stored::absent()), stored)?))
+        let rows = self.query(link, &select_sql("name = ?"), name).await?;
+        Ok(not_replaced(statement, rows.first().map_or(Ok(Stored::absent()), parse_row)?))
     }
 
     async fn execute_batch(
@@ -109,8 +110,10 @@ impl BatchDatabase for Door {
         link: &Link<Session>,
         statements: &[&Statement],
     ) -> Result<Vec<Option<Write>>, BatchError> {
-        match batch::execute(&*Door::session(link).await?, statements).await {
-            Err(BatchError::RolledBack(error)) if self.read_only && errors::lacks_table(&error) => {
+        match batch::execute(&*MysqlOpener::session(link).await?, statements).await {
+            Err(BatchError::RolledBack(error))
+                if self.read_only && errors::is_missing_table(&error) =>
+            {
                 Ok(vec![Some(Write::Conflict(Stored::absent())); statements.len()])
             }
             results => results,
@@ -121,10 +124,10 @@ impl BatchDatabase for Door {
 /// The result of a statement that did not replace its record. The engine checks in `stored` whether
 /// a queue entry was really appended.
 fn not_replaced(statement: &Statement, stored: Stored) -> Write {
-    if statement.place.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) }
+    if statement.entry.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) }
 }
 
-fn select(condition: &str) -> String {
+fn select_sql(condition: &str) -> String {
     format!("{} {condition}", include_str!("sql/select.sql").replace("{now}", NOW))
 }
 
@@ -132,26 +135,27 @@ fn select(condition: &str) -> String {
 const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
 
 static PUT: LazyLock<String> = LazyLock::new(|| {
-    let may = "VALUES(version) > version AND (version = ? AND {now} - time_base < ? OR (? = 0 AND (body = '' OR (? <> '' AND {same_format}))))";
+    let may_write = "VALUES(version) > version AND (version = ? AND {now} - time_base < ? OR (? = 0 AND (body = '' OR (? <> '' AND {same_format}))))";
     let text = include_str!("sql/put.sql")
-        .replace("{may}", may)
+        .replace("{may}", may_write)
         .replace("{appends}", "? = 0 AND body <> ''");
     text.replace("{same_format}", SAME_FORMAT).replace("{now}", NOW).replace("{writable}", WRITABLE)
 });
 
 fn put_values(statement: &Statement) -> Vec<Value> {
-    let (version, place) = (Value::from(statement.version / TOKENS), Value::from(&statement.place));
+    let (version, entry) =
+        (Value::from(statement.version / TOKENS_PER_WRITE), Value::from(&statement.entry));
     let valid_for = Value::from(statement.valid_for_micros());
-    let may = [version.clone(), valid_for, version.clone(), place.clone()];
+    let may_write = [version.clone(), valid_for, version.clone(), entry.clone()];
     let (name, time_base) = (statement.name.as_str(), statement.time_base_micros());
     let row = [Value::from(name), Value::from(time_base), Value::from(&statement.text)];
-    let body = [version.clone(), version.clone(), place];
-    [&row[..], &may, from_ref(&version), &may, &body].concat()
+    let body = [version.clone(), version.clone(), entry];
+    [&row[..], &may_write, from_ref(&version), &may_write, &body].concat()
 }
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
-    const DECIDES: bool = true;
+    const CAN_ARBITRATE_FALLBACK: bool = true;
 
     fn transaction_check(&self) -> Option<String> {
         Some(include_str!("sql/holds.sql").replace("{writable}", WRITABLE))
@@ -169,8 +173,8 @@ impl RecordStore for Mysql {
         Some(&self.batcher.scheduler)
     }
 
-    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        self.batcher.execute(Statement::create(name, text, place)).await
+    async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
+        self.batcher.execute(Statement::create(name, text, entry)).await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -182,31 +186,31 @@ impl RecordStore for Mysql {
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let sql = select("name > ? ORDER BY name LIMIT 256");
+        let sql = select_sql("name > ? ORDER BY name LIMIT 256");
         let rows =
             self.batcher.database.query(self.batcher.link(), &sql, vec![after.into()]).await?;
-        rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
+        rows.iter().map(|row| Ok((column(row, 5)?, parse_row(row)?))).collect()
     }
 
-    async fn changed(
+    async fn load_changed(
         &self,
-        seen: &[(ResourceName, u64)],
+        versions: &[(ResourceName, u64)],
     ) -> Result<Vec<(ResourceName, Stored)>, Error> {
-        let condition = vec!["(name = ? AND version <> ?)"; seen.len()].join(" OR ");
-        let values = seen.iter().flat_map(|(name, version)| {
-            [Value::from(name.as_str()), Value::from(version / TOKENS)]
+        let condition = vec!["(name = ? AND version <> ?)"; versions.len()].join(" OR ");
+        let values = versions.iter().flat_map(|(name, version)| {
+            [Value::from(name.as_str()), Value::from(version / TOKENS_PER_WRITE)]
         });
-        let (sql, link) = (select(&condition), self.batcher.link());
+        let (sql, link) = (select_sql(&condition), self.batcher.link());
         let rows = self.batcher.database.query(link, &sql, values.collect()).await?;
         let name = |row| ResourceName::stored(&column::<String>(row, 5)?).map_err(Error::from);
-        rows.iter().map(|row| Ok((name(row)?, stored(row)?))).collect()
+        rows.iter().map(|row| Ok((name(row)?, parse_row(row)?))).collect()
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
-        batch::remove(&*Door::session(self.batcher.link()).await?, records).await
+        batch::remove(&*MysqlOpener::session(self.batcher.link()).await?, records).await
     }
 
-    fn suspect(&self, _: &ResourceName) {
+    fn on_timeout(&self, _: &ResourceName) {
         self.batcher.scheduler.check_connections();
     }
 
@@ -215,10 +219,12 @@ impl RecordStore for Mysql {
     }
 }
 
-fn stored(row: &Row) -> Result<Stored, Error> {
-    let instant =
-        |at| column::<u64>(row, at).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
-    let (version, token_base) = (column::<u64>(row, 0)? * TOKENS, column::<u64>(row, 4)? * TOKENS);
+fn parse_row(row: &Row) -> Result<Stored, Error> {
+    let instant = |index| {
+        column::<u64>(row, index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)))
+    };
+    let (version, token_base) =
+        (column::<u64>(row, 0)? * TOKENS_PER_WRITE, column::<u64>(row, 4)? * TOKENS_PER_WRITE);
     Ok(Stored {
         version,
         token_base,
@@ -229,35 +235,35 @@ fn stored(row: &Row) -> Result<Stored, Error> {
     })
 }
 
-fn column<T: mysql_async::prelude::FromValue>(row: &Row, at: usize) -> Result<T, Error> {
-    let foreign = || Error::config("the table leasehold_lock has unexpected column types");
-    row.get_opt(at).and_then(Result::ok).ok_or_else(foreign)
+fn column<T: mysql_async::prelude::FromValue>(row: &Row, index: usize) -> Result<T, Error> {
+    let wrong_type = || Error::config("the table leasehold_lock has unexpected column types");
+    row.get_opt(index).and_then(Result::ok).ok_or_else(wrong_type)
 }
 
-struct Door {
+struct MysqlOpener {
     target: Target,
-    world: World,
+    runtime: World,
     read_only: bool,
     /// Set if this client has created the table in a database that may be an application's.
     warning: OnceLock<String>,
 }
 
-impl Opener for Door {
+impl Opener for MysqlOpener {
     type Session = Session;
 
-    async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
-        let (conn, set_up) = self.target.credentials.on_login(self.connect().await)?;
-        Ok(Session::new(conn, set_up, &self.world))
+    async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
+        let (conn, setup_sql) = self.target.credentials.on_login(self.connect().await)?;
+        Ok(Session::new(conn, setup_sql, &self.runtime))
     }
 
-    fn place(&self) -> String {
-        self.target.place.clone()
+    fn endpoint(&self) -> String {
+        self.target.endpoint.clone()
     }
 }
 
-impl Door {
-    fn new(target: Target, world: &World, read_only: bool) -> Door {
-        Door { target, world: world.clone(), read_only, warning: OnceLock::new() }
+impl MysqlOpener {
+    fn new(target: Target, runtime: &World, read_only: bool) -> MysqlOpener {
+        MysqlOpener { target, runtime: runtime.clone(), read_only, warning: OnceLock::new() }
     }
 
     /// Runs a read. A read-only client treats a missing table as empty.
@@ -267,8 +273,8 @@ impl Door {
         sql: &str,
         values: Vec<Value>,
     ) -> Result<Vec<Row>, Error> {
-        match Door::session(link).await?.run(sql, values).await {
-            Err(error) if self.read_only && errors::lacks_table(&error) => Ok(Vec::new()),
+        match MysqlOpener::session(link).await?.run(sql, values).await {
+            Err(error) if self.read_only && errors::is_missing_table(&error) => Ok(Vec::new()),
             executed => Ok(executed?.rows),
         }
     }
@@ -276,59 +282,61 @@ impl Door {
     /// Connects to the host's first address that responds and accepts writes. Also returns the SQL
     /// that grants the user its privileges.
     async fn connect(&self) -> Result<(Conn, String), Error> {
-        let (options, place) = (&self.target.with_current_login().await, &self.target.place);
+        let (options, endpoint) = (&self.target.with_current_login().await, &self.target.endpoint);
         let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
-        let addresses = addresses.map_err(|error| dial::connect_error(place, error))?;
+        let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
         let attempts = addresses.into_iter().map(|address| async move {
             let options = OptsBuilder::from_opts(options.clone());
             let options = options.resolved_ips(Some(vec![address.ip()]));
-            let failed = |error| errors::of_connect(error, &self.target);
-            let mut conn = self.target.connect(options).await.map_err(failed)?;
+            let to_error = |error| errors::connect_error(error, &self.target);
+            let mut conn = self.target.connect(options).await.map_err(to_error)?;
             #[cfg(target_os = "linux")]
             socket::limit_retransmissions(&conn, address);
-            let asked = conn.query_first(format!("SELECT {WRITABLE}, CURRENT_USER()")).await;
-            let (is_writable, user) = asked.map_err(failed)?.unwrap_or((true, String::new()));
+            let row = conn.query_first(format!("SELECT {WRITABLE}, CURRENT_USER()")).await;
+            let (is_writable, user) = row.map_err(to_error)?.unwrap_or((true, String::new()));
             if !is_writable {
-                return Err(errors::of_read_only(place));
+                return Err(errors::read_only_error(endpoint));
             }
-            let set_up = self.target.set_up(&user, self.read_only);
-            self.prepare(&mut conn, &set_up).await.map_err(|error| error.with_server(place))?;
-            Ok((conn, set_up))
+            let setup_sql = self.target.setup_sql(&user, self.read_only);
+            self.prepare(&mut conn, &setup_sql)
+                .await
+                .map_err(|error| error.with_server(endpoint))?;
+            Ok((conn, setup_sql))
         });
-        let connected = dial::first_success(&self.world, attempts).await;
-        connected.unwrap_or_else(|| Err(dial::no_connection(place, IoErrorKind::NotFound)))
+        let connected = dial::first_success(&self.runtime, attempts).await;
+        connected.unwrap_or_else(|| Err(dial::no_connection(endpoint, IoErrorKind::NotFound)))
     }
 
-    async fn prepare(&self, conn: &mut Conn, set_up: &str) -> Result<(), Error> {
-        let failed = |error| errors::of_statement(error, set_up);
+    async fn prepare(&self, conn: &mut Conn, setup_sql: &str) -> Result<(), Error> {
+        let to_error = |error| errors::statement_error(error, setup_sql);
         // A role or the server may have different defaults.
         conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
             .await
-            .map_err(failed)?;
+            .map_err(to_error)?;
         conn.query_drop(format!(
             "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', wait_timeout = {}, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1",
             IDLE_TIMEOUT.as_secs()
         ))
         .await
-        .map_err(failed)?;
+        .map_err(to_error)?;
         if self.read_only {
             return Ok(());
         }
-        let fits = match self.raise_counter(conn).await {
-            Err(MyError::Server(error)) if error.code == errors::NO_TABLE => {
-                self.create_table(conn).await.map_err(failed)?;
+        let is_supported = match self.raise_counter(conn).await {
+            Err(MyError::Server(error)) if error.code == errors::NO_SUCH_TABLE => {
+                self.create_table(conn).await.map_err(to_error)?;
                 self.raise_counter(conn).await
             }
             raised => raised,
         };
-        let why = "this server's auto-increment numbers are unsuitable for tokens; MariaDB and PostgreSQL work";
-        if fits.map_err(failed)? { Ok(()) } else { Err(Error::unsupported(why)) }
+        let message = "this server's auto-increment numbers are unsuitable for tokens; MariaDB and PostgreSQL work";
+        if is_supported.map_err(to_error)? { Ok(()) } else { Err(Error::unsupported(message)) }
     }
 
     async fn create_table(&self, conn: &mut Conn) -> Result<(), MyError> {
         let name = self.target.database();
-        if !database::is_dedicated(name) && database::tables(conn).await?.is_empty() {
-            self.warning.get_or_init(|| database::warning(name));
+        if !database::is_dedicated(name) && database::list_tables(conn).await?.is_empty() {
+            self.warning.get_or_init(|| database::empty_database_warning(name));
         }
         // Another client may be creating it, which takes longer than a write.
         conn.query_drop("SET SESSION lock_wait_timeout = 10").await?;
@@ -343,18 +351,18 @@ impl Door {
         let reserved = ResourceName::reserved(&format!("{:016x}", World::unique()));
         let name = reserved.as_str();
         conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,)).await?;
-        let (mut fits, mut version) = (true, 0);
+        let (mut is_supported, mut version) = (true, 0);
         for text in ["1", "2"] {
             let statement = Statement::swap(&reserved, Change::new(version, text));
             conn.exec_drop(&**PUT, Params::Positional(put_values(&statement))).await?;
-            let drawn = conn.last_insert_id().unwrap_or(0) * TOKENS;
-            let row: Option<Row> = conn.exec_first(select("name = ?"), (name,)).await?;
-            let row = row.and_then(|row| stored(&row).ok());
-            fits &=
-                drawn > version && row.is_some_and(|row| row.version == drawn && row.text == text);
-            version = drawn;
+            let new_version = conn.last_insert_id().unwrap_or(0) * TOKENS_PER_WRITE;
+            let row: Option<Row> = conn.exec_first(select_sql("name = ?"), (name,)).await?;
+            let row = row.and_then(|row| parse_row(&row).ok());
+            is_supported &= new_version > version
+                && row.is_some_and(|row| row.version == new_version && row.text == text);
+            version = new_version;
         }
         conn.exec_drop(include_str!("sql/clear.sql"), (name,)).await?;
-        Ok(fits)
+        Ok(is_supported)
     }
 }

@@ -1,7 +1,7 @@
 //! One connection, which executes one prepared statement or one script at a time.
 
 use super::errors;
-use crate::engines::record::link::Work;
+use crate::engines::record::link::IoTask;
 use crate::error::Error;
 use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
@@ -22,15 +22,15 @@ pub(super) struct Session {
     requests: mpsc::UnboundedSender<(Query, oneshot::Sender<Results>)>,
     /// When the server last responded, by a clock that counts suspend.
     last_used: Arc<Mutex<Instant>>,
-    world: World,
+    runtime: World,
 }
 
 /// The result of a statement. For the statements of a script, only `rows` is set.
 #[derive(Default)]
-pub(super) struct Executed {
+pub(super) struct QueryResult {
     pub(super) rows: Vec<Row>,
     pub(super) affected: u64,
-    pub(super) number: Option<u64>,
+    pub(super) insert_id: Option<u64>,
 }
 
 /// The statement at which a script failed. The server has executed none after it.
@@ -39,7 +39,7 @@ pub(super) struct ScriptError {
     pub(super) error: Error,
 }
 
-type Results = Result<Vec<Executed>, ScriptError>;
+type Results = Result<Vec<QueryResult>, ScriptError>;
 
 enum Query {
     Prepared(String, Vec<Value>),
@@ -48,22 +48,22 @@ enum Query {
 
 impl Session {
     /// Returns the handle, and the task that serves it until the connection becomes unusable.
-    pub(super) fn new(conn: Conn, set_up: String, world: &World) -> (Session, Work) {
-        let last_used = Arc::new(Mutex::new(world.now()));
+    pub(super) fn new(conn: Conn, setup_sql: String, runtime: &World) -> (Session, IoTask) {
+        let last_used = Arc::new(Mutex::new(runtime.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
-        let connection = Connection { conn, set_up, takes_scripts: true };
-        let work = connection.serve(inbox, Arc::clone(&last_used), world.clone());
-        (Session { requests, last_used, world: world.clone() }, Box::pin(work))
+        let connection = Connection { conn, setup_sql, multi_statement: true };
+        let io_task = connection.serve(inbox, Arc::clone(&last_used), runtime.clone());
+        (Session { requests, last_used, runtime: runtime.clone() }, Box::pin(io_task))
     }
 
     /// True if so many pings were missed that the server may close the connection at any moment.
     pub(super) fn has_expired(&self) -> bool {
-        self.world.now().since(*self.last_used.locked()) > IDLE_TIMEOUT - PING_INTERVAL / 3
+        self.runtime.now().since(*self.last_used.locked()) > IDLE_TIMEOUT - PING_INTERVAL / 3
     }
 
-    pub(super) async fn run(&self, sql: &str, values: Vec<Value>) -> Result<Executed, Error> {
+    pub(super) async fn run(&self, sql: &str, values: Vec<Value>) -> Result<QueryResult, Error> {
         let results = self.send(Query::Prepared(sql.to_owned(), values)).await;
-        Ok(results.map_err(|failed| failed.error)?.pop().unwrap_or_default())
+        Ok(results.map_err(|failure| failure.error)?.pop().unwrap_or_default())
     }
 
     /// Runs statements in one round trip, and returns a result for each. Each commits by itself.
@@ -74,19 +74,19 @@ impl Session {
     /// A query that was sent runs to completion even if the caller gives up, since other locks
     /// share the connection.
     async fn send(&self, query: Query) -> Results {
-        let lost = || Error::unavailable("the connection was lost");
-        let failed = |error| ScriptError { index: 0, error };
+        let lost_error = || Error::unavailable("the connection was lost");
+        let to_error = |error| ScriptError { index: 0, error };
         let (reply, response) = oneshot::channel();
-        self.requests.send((query, reply)).map_err(|_| failed(lost()))?;
-        response.await.unwrap_or_else(|_| Err(failed(lost().maybe_done())))
+        self.requests.send((query, reply)).map_err(|_| to_error(lost_error()))?;
+        response.await.unwrap_or_else(|_| Err(to_error(lost_error().maybe_done())))
     }
 }
 
 struct Connection {
     conn: Conn,
-    set_up: String,
+    setup_sql: String,
     /// False once the server or a proxy has rejected several statements in one request.
-    takes_scripts: bool,
+    multi_statement: bool,
 }
 
 impl Connection {
@@ -94,7 +94,7 @@ impl Connection {
         mut self,
         mut inbox: mpsc::UnboundedReceiver<(Query, oneshot::Sender<Results>)>,
         last_used: Arc<Mutex<Instant>>,
-        world: World,
+        runtime: World,
     ) {
         loop {
             let is_usable = match World::within(PING_INTERVAL, inbox.recv()).await {
@@ -108,7 +108,7 @@ impl Connection {
             if !is_usable {
                 return;
             }
-            *last_used.locked() = world.now();
+            *last_used.locked() = runtime.now();
         }
     }
 
@@ -121,46 +121,46 @@ impl Connection {
             }
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
         };
-        let is_usable = !outcome.as_ref().is_err_and(errors::ends_connection);
+        let is_usable = !outcome.as_ref().is_err_and(errors::needs_reconnect);
         let index = results.len();
-        let failed =
-            |error| ScriptError { index, error: errors::of_statement(error, &self.set_up) };
+        let to_error =
+            |error| ScriptError { index, error: errors::statement_error(error, &self.setup_sql) };
         // The caller may have given up.
-        let _ = reply.send(outcome.map(|()| results).map_err(failed));
+        let _ = reply.send(outcome.map(|()| results).map_err(to_error));
         is_usable
     }
 
-    async fn execute(&mut self, sql: &str, values: Vec<Value>) -> Result<Executed, MyError> {
+    async fn execute(&mut self, sql: &str, values: Vec<Value>) -> Result<QueryResult, MyError> {
         let rows = self.conn.exec(sql, Params::Positional(values)).await?;
-        let (affected, number) = (self.conn.affected_rows(), self.conn.last_insert_id());
-        Ok(Executed { rows, affected, number })
+        let (affected, insert_id) = (self.conn.affected_rows(), self.conn.last_insert_id());
+        Ok(QueryResult { rows, affected, insert_id })
     }
 
     /// After an error, `results` contains the results of the preceding statements.
     async fn execute_script(
         &mut self,
         statements: &[String],
-        results: &mut Vec<Executed>,
+        results: &mut Vec<QueryResult>,
     ) -> Result<(), MyError> {
-        if self.takes_scripts {
-            match self.execute_as_one_text(statements, results).await {
-                Err(error) if results.is_empty() && errors::refuses_batch(&error) => {
-                    self.takes_scripts = false;
+        if self.multi_statement {
+            match self.execute_multi_statement(statements, results).await {
+                Err(error) if results.is_empty() && errors::rejects_multi_statement(&error) => {
+                    self.multi_statement = false;
                 }
                 outcome => return outcome,
             }
         }
         for statement in statements {
             let rows = self.conn.query(statement).await?;
-            results.push(Executed { rows, ..Executed::default() });
+            results.push(QueryResult { rows, ..QueryResult::default() });
         }
         Ok(())
     }
 
-    async fn execute_as_one_text(
+    async fn execute_multi_statement(
         &mut self,
         statements: &[String],
-        results: &mut Vec<Executed>,
+        results: &mut Vec<QueryResult>,
     ) -> Result<(), MyError> {
         let mut sets = self.conn.query_iter(statements.join(";") + ";SELECT 1").await?;
         for _ in statements {
@@ -168,7 +168,7 @@ impl Connection {
             while let Some(row) = sets.next().await? {
                 rows.push(row);
             }
-            results.push(Executed { rows, ..Executed::default() });
+            results.push(QueryResult { rows, ..QueryResult::default() });
         }
         // Past the last result, the driver returns no rows, which would look like missing records.
         // The final row proves that each statement had a result of its own.

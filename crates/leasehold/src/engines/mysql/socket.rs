@@ -10,13 +10,13 @@ use std::os::fd::{BorrowedFd, RawFd};
 /// The driver neither accepts a socket nor exposes its own. Only its `Debug` output shows the
 /// descriptor, so a test checks that this still works.
 pub(super) fn limit_retransmissions(conn: &Conn, peer: SocketAddr) {
-    let Some(descriptor) = descriptor(&format!("{conn:?}"), peer) else { return };
+    let Some(descriptor) = parse_descriptor(&format!("{conn:?}"), peer) else { return };
     // SAFETY: `conn` owns this descriptor, and cannot close it while it is borrowed.
     dial::limit_retransmissions(unsafe { BorrowedFd::borrow_raw(descriptor) });
 }
 
 /// Finds the number in `TcpStream { addr: …, peer: …, fd: 9 }`.
-fn descriptor(debug: &str, peer: SocketAddr) -> Option<RawFd> {
+fn parse_descriptor(debug: &str, peer: SocketAddr) -> Option<RawFd> {
     let (_, stream) = debug.split_once("TcpStream { addr: ")?;
     let (fields, _) = stream.split_once(" }")?;
     let (_, number) = fields.split_once(&format!(", peer: {peer}, fd: "))?;

@@ -22,9 +22,9 @@ mod transport;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::admission::QueueLimit;
-use crate::engines::record::leases::{self, Leases};
-use crate::engines::record::spelling::spelled;
-use crate::engines::record::store::{Change, Claims, Pace, RecordStore, Stored, Write};
+use crate::engines::record::leases::{self, LeaseTracker};
+use crate::engines::record::name_encoding::encode_name;
+use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored, Write};
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
@@ -86,7 +86,7 @@ struct Objects {
     etags: EtagForm,
     read_only: bool,
     world: World,
-    leases: Leases,
+    leases: LeaseTracker,
     clock: StoreClock,
     versions: Mutex<HashMap<ResourceName, Version>>,
 }
@@ -126,7 +126,7 @@ impl Bucket {
 
 impl Objects {
     fn path(&self, name: &str) -> Path {
-        self.bucket.folder.clone().join(spelled(name))
+        self.bucket.folder.clone().join(encode_name(name))
     }
 
     fn known(&self, name: &ResourceName) -> Option<Version> {
@@ -192,15 +192,15 @@ impl Objects {
         let (version, token_base) = (write, write);
         let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
         let times = self.clock.times(&self.bucket.http, written);
-        let stored = self.leases.measured_at(name, found.clone(), times);
+        let stored = self.leases.measure_with_clock(name, found.clone(), times);
         // Reading the store's clock takes a write.
         if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
-        self.clock.read(&self.bucket.http, clock::read(&self.bucket, self.etags)).await;
+        self.clock.refresh(&self.bucket.http, clock::read(&self.bucket, self.etags)).await;
         let now = leases::now(&self.world);
         let found = Stored { time_base: now, now, ..found };
-        self.leases.measured_at(name, found, self.clock.times(&self.bucket.http, written))
+        self.leases.measure_with_clock(name, found, self.clock.times(&self.bucket.http, written))
     }
 }
 
@@ -227,18 +227,18 @@ async fn read(found: GetResult) -> Result<Object, Error> {
 
 impl RecordStore for Objects {
     const NAME: &'static str = "objects";
-    const SWEEPS: Option<Duration> = None;
+    const SWEEP_INTERVAL: Option<Duration> = None;
     const KEEPS_FREE_LOCKS: bool = true;
     const ONE_TOKEN_ORDER: bool = false;
-    const LONGEST_BEAT: Duration = Duration::from_secs(10);
+    const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
     /// Polls start fast, to notice the end of a short hold, and slow down, since each costs money.
-    const PACE: Pace =
-        Pace { first: Duration::from_millis(100), last: Duration::from_secs(2), slows_down: true };
+    const POLLING: Polling =
+        Polling { base: Duration::from_millis(100), max: Duration::from_secs(2), backoff: true };
 
-    const QUEUE: QueueLimit = QueueLimit::HTTP;
+    const QUEUE_LIMIT: QueueLimit = QueueLimit::HTTP;
 
-    fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
-        self.leases.likely(name, stored, self.clock.times(&self.bucket.http, None))
+    fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
+        self.leases.with_likely_ends(name, stored, self.clock.times(&self.bucket.http, None))
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -266,7 +266,7 @@ impl RecordStore for Objects {
             // flight, and its condition names the version that this write replaces.
             let sent = leases::now(&self.world);
             if let Some(write) = self.put(name, text).await? {
-                self.leases.wrote(name, text, (write, sent));
+                self.leases.on_write(name, text, (write, sent));
                 return Ok(Write::Done(write));
             }
             is_free = false;
@@ -274,11 +274,11 @@ impl RecordStore for Objects {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (sent, text) = (leases::now(&self.world), self.leases.stamped(name, change.text));
+        let (sent, text) = (leases::now(&self.world), self.leases.add_stamps(name, change.text));
         if self.known(name).is_some_and(|known| known.write == change.version)
             && let Some(write) = self.put(name, &text).await?
         {
-            self.leases.wrote(name, &text, (write, change.time_base.unwrap_or(sent)));
+            self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent)));
             return Ok(Write::Done(write));
         }
         self.load(name).await.map(Write::Conflict)
@@ -333,7 +333,7 @@ impl RecordStore for Objects {
         Ok(())
     }
 
-    fn suspect(&self, _: &ResourceName) {
+    fn on_timeout(&self, _: &ResourceName) {
         self.bucket.http.reconnect();
     }
 

@@ -1,10 +1,10 @@
 //! The checks of `leasehold doctor` for PostgreSQL.
 
 use super::config::Target;
-use super::statements::foreign;
-use super::{Door, Postgres, closed, errors, sql};
+use super::statements::column_error;
+use super::{PgOpener, Postgres, closed_error, errors, sql};
 use crate::engine::EventSender;
-use crate::engines::record::link::{Opener, driven};
+use crate::engines::record::link::{Opener, drive};
 use crate::engines::record::store::{Claims, RecordStore};
 use crate::error::Error;
 use crate::finding::Finding;
@@ -17,19 +17,20 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the server at `url`. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(
     url: &str,
-    world: &World,
+    runtime: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let target = Target::read(url).map_err(|error| error.on(Postgres::NAME))?;
-    let late = dial::no_connection(&target.places(), ErrorKind::TimedOut);
+    let target = Target::parse(url).map_err(|error| error.on(Postgres::NAME))?;
+    let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
     let settings =
-        dial::with_stall_timeout(world, PATIENCE, settings(target, world, read_only)).await;
-    let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Postgres::NAME))?;
+        dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(target, runtime, read_only))
+            .await;
+    let settings = settings.unwrap_or(Err(timed_out)).map_err(|error| error.on(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =
         vec![Finding::ok("postgres.version", "the server supports locks", value("server_version"))];
@@ -48,8 +49,8 @@ pub(crate) async fn diagnose(
             .means("After a crash two processes can hold the same lock, until the first one renews its lease. A pooler drops the setting of this client, and keeps old connections as they are until it restarts.")
             .remedy(remedy)
     } else {
-        let seen = format!("synchronous_commit = {}", value("synchronous_commit"));
-        Finding::ok("postgres.commit", "a lock is written before it is granted", seen)
+        let observed = format!("synchronous_commit = {}", value("synchronous_commit"));
+        Finding::ok("postgres.commit", "a lock is written before it is granted", observed)
     });
     findings.push(match (value("standbys"), value("synchronous_standby_names")) {
         ("0" | "", "") => Finding::ok("postgres.standby", "no standby", "a failover cannot lose locks"),
@@ -71,7 +72,7 @@ pub(crate) async fn diagnose(
         .means("It may lose notifications too. Waiters poll instead, up to 100 times per second.")
         .remedy("connect to the server itself")
     });
-    findings.push(schemas(value("schemas"), value("schema")));
+    findings.push(check_schemas(value("schemas"), value("schema")));
     if value("timeline").is_empty() {
         findings.push(
             Finding::note("postgres.timeline", "a failover cannot be detected", "the server does not report its timeline")
@@ -82,46 +83,47 @@ pub(crate) async fn diagnose(
 }
 
 /// Other programs also use the option `schema`, so one URL may give two clients different locks.
-fn schemas(all: &str, own: &str) -> Finding {
-    let (id, seen) = ("postgres.schema", format!("this URL uses the schema {own}"));
+fn check_schemas(all: &str, current: &str) -> Finding {
+    let (id, observed) = ("postgres.schema", format!("this URL uses the schema {current}"));
     if !all.contains(',') {
-        return Finding::ok(id, "all clients of this database share their locks", seen);
+        return Finding::ok(id, "all clients of this database share their locks", observed);
     }
-    Finding::warning(id, "this database has several sets of locks", format!("{seen}; lock tables are in {all}"))
+    Finding::warning(id, "this database has several sets of locks", format!("{observed}; lock tables are in {all}"))
         .means("Clients whose URLs name different schemas do not exclude each other. An option ?schema= that was meant for another program counts too.")
-        .remedy(format!("add ?lock_schema={own} to the URL of every client"))
+        .remedy(format!("add ?lock_schema={current} to the URL of every client"))
 }
 
 /// Reads the settings that affect locks.
-async fn settings(
+async fn read_settings(
     target: Target,
-    world: &World,
+    runtime: &World,
     read_only: bool,
 ) -> Result<BTreeMap<String, String>, Error> {
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only));
-    let (notifies, schemas, world) = (Arc::default(), OnceLock::new(), world.clone());
-    let (target, has_created) = (Arc::new(target), Default::default());
-    let door =
-        Door { target, claims, client: 0, listens: true, notifies, schemas, has_created, world };
-    let door = Arc::new(door);
-    let (session, mut work) = door.open().await?;
+    let (is_direct, schemas, runtime) = (Arc::default(), OnceLock::new(), runtime.clone());
+    let (target, created) = (Arc::new(target), Default::default());
+    let opener =
+        PgOpener { target, claims, client: 0, listens: true, is_direct, schemas, created, runtime };
+    let opener = Arc::new(opener);
+    let (session, mut io) = opener.open().await?;
     // A named statement would stay on a pooler's connection, and interfere with other clients.
-    let rows = driven(session.client.query_typed(sql::SETTINGS, &[]), &mut work).await;
-    let rows =
-        rows.ok_or_else(closed)?.map_err(|error| errors::of_statement(error, &door.target.sql))?;
+    let rows = drive(session.client.query_typed(sql::SETTINGS, &[]), &mut io).await;
+    let rows = rows
+        .ok_or_else(closed_error)?
+        .map_err(|error| errors::statement_error(error, &opener.target.sql))?;
     let mut settings = rows
         .iter()
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .collect::<Result<BTreeMap<_, _>, _>>()
-        .map_err(foreign)?;
-    let timeline = match driven(session.client.query_typed_one(sql::READ_TIMELINE, &[]), work).await
-    {
-        Some(Ok(row)) => row.try_get(0).map_err(foreign)?,
+        .map_err(column_error)?;
+    let timeline = match drive(session.client.query_typed_one(sql::READ_TIMELINE, &[]), io).await {
+        Some(Ok(row)) => row.try_get(0).map_err(column_error)?,
         _ => String::new(),
     };
     settings.insert("timeline".to_owned(), timeline);
-    settings.insert("schema".to_owned(), door.target.sql.schema_name.clone());
-    settings.insert("schemas".to_owned(), door.schemas.get().cloned().unwrap_or_default());
-    settings.insert("notifications".to_owned(), door.notifies.load(Ordering::Acquire).to_string());
+    settings.insert("schema".to_owned(), opener.target.sql.schema_name.clone());
+    settings.insert("schemas".to_owned(), opener.schemas.get().cloned().unwrap_or_default());
+    settings
+        .insert("notifications".to_owned(), opener.is_direct.load(Ordering::Acquire).to_string());
     Ok(settings)
 }

@@ -1,6 +1,6 @@
 //! Maps the errors of the PostgreSQL driver to Leasehold's errors.
 
-use super::config::{Host, naming_variables};
+use super::config::{Host, with_env_hint};
 use super::sql::Sql;
 use crate::error::Error;
 use crate::net::dial;
@@ -12,17 +12,17 @@ use std::io;
 use tokio_postgres::Error as PgError;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
-pub(super) fn of_statement(error: PgError, sql: &Sql) -> Error {
-    of_answer("the server", error, sql)
+pub(super) fn statement_error(error: PgError, sql: &Sql) -> Error {
+    server_error("the server", error, sql)
 }
 
-fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
-    let Some(answer) = error.as_db_error().cloned() else {
+fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
+    let Some(response) = error.as_db_error().cloned() else {
         return Error::unavailable("the connection was lost").caused_by(error).maybe_done();
     };
-    let unavailable = |why: &str| Error::unavailable(format!("{server} {why}"));
-    let told = match answer.code().code() {
-        "42P01" | "3F000" => Error::config("the tables are missing").with_fix_sql(sql.set_up()),
+    let unavailable = |reason: &str| Error::unavailable(format!("{server} {reason}"));
+    let mapped = match response.code().code() {
+        "42P01" | "3F000" => Error::config("the tables are missing").with_fix_sql(sql.setup_sql()),
         "42501" => Error::permission("the user lacks a privilege").with_fix_sql(&*sql.grants),
         "25006" => unavailable(
             "accepts no writes: it is a standby, or its default_transaction_read_only is on",
@@ -38,7 +38,7 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
         }
         code => Error::unexpected_reply(format!("{server} returned error {code}")),
     };
-    told.caused_by(answer)
+    mapped.caused_by(response)
 }
 
 /// True if the server has certainly rolled back the statement that failed with this error.
@@ -52,18 +52,18 @@ pub(super) fn is_rolled_back(error: &Error) -> bool {
     })
 }
 
-pub(super) fn lacks_tables(error: &PgError) -> bool {
+pub(super) fn is_missing_table(error: &PgError) -> bool {
     error.code().is_some_and(|state| ["42P01", "3F000"].contains(&state.code()))
 }
 
 /// Maps the error of a read-only client's statement.
-pub(super) fn of_read(error: PgError, sql: &Sql) -> Error {
+pub(super) fn read_error(error: PgError, sql: &Sql) -> Error {
     let lacks_privilege = error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE);
-    let error = of_statement(error, sql);
+    let error = statement_error(error, sql);
     if lacks_privilege { error.with_fix_sql(&*sql.read_grants) } else { error }
 }
 
-pub(super) fn lacks_schema(error: &PgError) -> bool {
+pub(super) fn is_missing_schema(error: &PgError) -> bool {
     error.code().is_some_and(|state| state.code() == "3F000")
 }
 
@@ -73,115 +73,117 @@ pub(super) fn is_duplicate(error: &PgError) -> bool {
 }
 
 /// Maps the error of an attempt to create the tables.
-pub(super) fn of_schema(error: PgError, sql: &Sql) -> Error {
+pub(super) fn create_error(error: PgError, sql: &Sql) -> Error {
     if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
-        return of_statement(error, sql);
+        return statement_error(error, sql);
     }
     Error::permission("the tables are missing, and this user may not create them")
-        .with_fix_sql(sql.set_up())
+        .with_fix_sql(sql.setup_sql())
         .caused_by(dial::root_cause(&error))
 }
 
 /// True if the server, or a pooler in front of it, may have rejected the client's settings. Other
 /// errors would also occur without the settings.
-pub(super) fn refuses_settings(error: &PgError) -> bool {
+pub(super) fn rejects_settings(error: &PgError) -> bool {
     // A rejected login, an unknown database, insufficient resources, or a server that is starting.
-    let others = ["28", "3D", "53", "57"];
-    error.code().is_some_and(|state| !others.iter().any(|class| state.code().starts_with(class)))
+    let unrelated = ["28", "3D", "53", "57"];
+    error.code().is_some_and(|state| !unrelated.iter().any(|class| state.code().starts_with(class)))
 }
 
 /// Maps the error of a connection attempt. Nothing was executed.
-pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
-    let place = &host.place;
+pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
+    let endpoint = &host.endpoint;
     let cause = dial::root_cause(&error);
-    let blame = |error| naming_variables(error, &host.tls_variables);
-    let told = match error.code() {
+    let add_env_hint = |error| with_env_hint(error, &host.tls_variables);
+    let mapped = match error.code() {
         Some(state) if *state == SqlState::INVALID_PASSWORD => {
-            Error::permission(format!("{place} refuses this user or password"))
+            Error::permission(format!("{endpoint} refuses this user or password"))
         }
         // `pg_hba.conf` has no entry for clients without TLS.
         Some(_) if cause.to_string().contains("no encryption") => Error::permission(format!(
-            "{place} refuses this user without TLS: add ?sslmode=require to the URL, or an entry to its pg_hba.conf"
+            "{endpoint} refuses this user without TLS: add ?sslmode=require to the URL, or an entry to its pg_hba.conf"
         )),
         Some(_) if cause.to_string().contains("client certificate") => Error::permission(format!(
-            "{place} requires a client certificate: add sslcert=FILE&sslkey=FILE to the URL"
+            "{endpoint} requires a client certificate: add sslcert=FILE&sslkey=FILE to the URL"
         )),
         Some(state) if *state == SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            Error::permission(format!("{place} does not know this user, or refuses this host"))
+            Error::permission(format!("{endpoint} does not know this user, or refuses this host"))
         }
         Some(state) if *state == SqlState::UNDEFINED_DATABASE => {
             let name = host.config.get_dbname().or(host.config.get_user()).unwrap_or_default();
-            Error::config(format!("{place} has no database {name:?}: create it, or name another"))
+            Error::config(format!(
+                "{endpoint} has no database {name:?}: create it, or name another"
+            ))
         }
-        Some(_) => return of_answer(place, error, sql),
+        Some(_) => return server_error(endpoint, error, sql),
         #[cfg(feature = "tls")]
-        None if is_of_tls(&error, &cause) => {
+        None if is_tls_error(&error, &cause) => {
             let host = "accept any name with ca=FILE&sslmode=verify-ca";
             let roots =
                 "name its CA file with ?ca=, or disable verification with sslmode=no-verify";
-            return blame(tls::rejection_error(
+            return add_env_hint(tls::rejection_error(
                 &Remedies { roots, host, ..Remedies::IN_URL },
-                place,
+                endpoint,
                 &error,
             ));
         }
         // The driver exposes the kind of an error only in its message.
         None => match error.to_string().as_str() {
             "invalid configuration" => Error::permission(format!(
-                "{place} requires a password: set it in the URL, in PGPASSWORD, or in a ~/.pgpass with mode 600"
+                "{endpoint} requires a password: set it in the URL, in PGPASSWORD, or in a ~/.pgpass with mode 600"
             )),
             "authentication error" if cause.to_string().contains("channel binding") => {
-                blame(of_login(place, &cause.to_string()))
+                add_env_hint(auth_error(endpoint, &cause.to_string()))
             }
-            "authentication error" => of_login(place, &cause.to_string()),
-            _ => dial::no_connection(place, cause.kind()),
+            "authentication error" => auth_error(endpoint, &cause.to_string()),
+            _ => dial::no_connection(endpoint, cause.kind()),
         },
     };
-    told.caused_by(cause)
+    mapped.caused_by(cause)
 }
 
 /// True if the handshake has failed, or `pg_hba.conf` has no entry for an encrypted connection.
 /// With `sslmode=prefer`, libpq then tries plain text.
 #[cfg(feature = "tls")]
 pub(super) fn rejects_tls(error: &PgError) -> bool {
-    let is_unlisted = |answer: &DbError| {
-        *answer.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION
-            && answer.message().contains("SSL")
+    let lacks_hba_entry = |response: &DbError| {
+        *response.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION
+            && response.message().contains("SSL")
     };
     error.to_string() == "error performing TLS handshake"
-        || error.as_db_error().is_some_and(is_unlisted)
+        || error.as_db_error().is_some_and(lacks_hba_entry)
 }
 
 /// True if the failure is due to TLS, and not to the network.
 #[cfg(feature = "tls")]
-fn is_of_tls(error: &PgError, cause: &io::Error) -> bool {
-    let by_driver = error.to_string() == "error performing TLS handshake";
+fn is_tls_error(error: &PgError, cause: &io::Error) -> bool {
+    let in_handshake = error.to_string() == "error performing TLS handshake";
     cause.kind() == io::ErrorKind::InvalidData
-        || (by_driver && cause.kind() == io::ErrorKind::Other)
+        || (in_handshake && cause.kind() == io::ErrorKind::Other)
 }
 
-fn of_login(place: &str, cause: &str) -> Error {
+fn auth_error(endpoint: &str, cause: &str) -> Error {
     Error::permission(match cause {
         "server did not use channel binding" => {
-            format!("{place} did not use channel binding: remove channel_binding=require")
+            format!("{endpoint} did not use channel binding: remove channel_binding=require")
         }
         cause if cause.starts_with("unsupported") => {
-            format!("{place} requires a login method other than password or certificate")
+            format!("{endpoint} requires a login method other than password or certificate")
         }
-        _ => format!("{place} cannot prove that it knows the password"),
+        _ => format!("{endpoint} cannot prove that it knows the password"),
     })
 }
 
 /// `state` is the result of the query [`READ_ONLY`](super::sql::READ_ONLY).
-pub(super) fn of_read_only(place: &str, why: &str) -> Error {
-    Error::unavailable(match why {
+pub(super) fn read_only_error(endpoint: &str, state: &str) -> Error {
+    Error::unavailable(match state {
         "standby" => {
             format!(
-                "{place} is a standby and accepts no writes: name the primary in the URL, or all hosts"
+                "{endpoint} is a standby and accepts no writes: name the primary in the URL, or all hosts"
             )
         }
         _ => format!(
-            "{place} accepts no writes, since default_transaction_read_only is on for this server, database or user: turn it off for this user with ALTER ROLE"
+            "{endpoint} accepts no writes, since default_transaction_read_only is on for this server, database or user: turn it off for this user with ALTER ROLE"
         ),
     })
 }

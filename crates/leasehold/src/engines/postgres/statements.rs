@@ -1,6 +1,6 @@
 //! Executes the reads and writes of records, one at a time or in batches.
 
-use super::{Door, Session, errors, sql};
+use super::{PgOpener, Session, errors, sql};
 use crate::engines::record::batch::{BatchDatabase, BatchError};
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::link::Link;
@@ -14,9 +14,9 @@ use tokio_postgres::types::ToSql;
 
 type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 
-impl BatchDatabase for Door {
+impl BatchDatabase for PgOpener {
     fn can_batch(statement: &Statement) -> bool {
-        !statement.place.contains(sql::TIMELINE)
+        !statement.entry.contains(sql::TIMELINE_MARKER)
     }
 
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
@@ -37,20 +37,20 @@ impl BatchDatabase for Door {
             rows => rows?,
         };
         let mut by_name: FxHashMap<&str, (u8, Stored)> = FxHashMap::default();
-        let mut large = Vec::new();
+        let mut oversized = Vec::new();
         for row in &rows {
-            let (name, outcome) = (name(row)?, row.try_get::<_, i8>(0).map_err(foreign)?);
-            let has_body = row.try_get::<_, Option<&str>>(4).map_err(foreign)?.is_some();
-            large.extend((!has_body).then_some(name));
-            let stored = if has_body { stored(row)? } else { Stored::absent() };
+            let (name, outcome) = (row_name(row)?, row.try_get::<_, i8>(0).map_err(column_error)?);
+            let has_body = row.try_get::<_, Option<&str>>(4).map_err(column_error)?.is_some();
+            oversized.extend((!has_body).then_some(name));
+            let stored = if has_body { parse_row(row)? } else { Stored::absent() };
             by_name.insert(name, (outcome.cast_unsigned(), stored));
         }
-        if !large.is_empty() {
+        if !oversized.is_empty() {
             // A newer record is just as good: the engine checks whether it has the queue entry.
-            let loaded = self.query(link, sql::LOAD_MANY, &[&large]).await;
+            let loaded = self.query(link, sql::LOAD_MANY, &[&oversized]).await;
             for row in loaded.map_err(Error::maybe_done)? {
-                if let Some((_, record)) = by_name.get_mut(name(&row)?) {
-                    *record = stored(&row)?;
+                if let Some((_, record)) = by_name.get_mut(row_name(&row)?) {
+                    *record = parse_row(&row)?;
                 }
             }
         }
@@ -58,27 +58,28 @@ impl BatchDatabase for Door {
     }
 }
 
-impl Door {
+impl PgOpener {
     async fn load(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
         let rows = self.query(link, sql::LOAD, &[&statement.name.as_str()]).await?;
-        rows.first().map_or(Ok(Stored::absent()), stored).map(Write::Conflict)
+        rows.first().map_or(Ok(Stored::absent()), parse_row).map(Write::Conflict)
     }
 
     async fn create(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
-        let (name, text, place) = (statement.name.as_str(), &statement.text, &statement.place);
-        let rows = if place.contains(sql::TIMELINE) {
-            match self.query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, place]).await {
+        let (name, text, entry) = (statement.name.as_str(), &statement.text, &statement.entry);
+        let rows = if entry.contains(sql::TIMELINE_MARKER) {
+            match self.query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, entry]).await {
                 // Some hosted servers do not disclose their timeline. Nothing was written.
                 Err(error) if error.kind() != ErrorKind::Unavailable => {
-                    let [text, place] = [text, place].map(|text| text.replace(sql::TIMELINE, ""));
-                    self.query(link, sql::CREATE, &[&name, &text, &place]).await?
+                    let [text, entry] =
+                        [text, entry].map(|text| text.replace(sql::TIMELINE_MARKER, ""));
+                    self.query(link, sql::CREATE, &[&name, &text, &entry]).await?
                 }
                 rows => rows?,
             }
         } else {
-            self.query(link, sql::CREATE, &[&name, text, place]).await?
+            self.query(link, sql::CREATE, &[&name, text, entry]).await?
         };
-        match rows.first().map(write).transpose()? {
+        match rows.first().map(parse_write).transpose()? {
             Some(Write::Conflict(stored)) => Ok(Write::Appended(stored)),
             Some(write) => Ok(write),
             None => self.load(link, statement).await,
@@ -86,7 +87,7 @@ impl Door {
     }
 
     async fn swap(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
-        let notifications = Notifications::of(&[statement]);
+        let notifications = Notifications::from_statements(&[statement]);
         let values: Values<'_> = &[
             &statement.name.as_str(),
             &(statement.version as i64),
@@ -98,7 +99,7 @@ impl Door {
             &notifications.tokens,
         ];
         let rows = self.query(link, sql::SWAP, values).await?;
-        rows.first().map_or(Ok(Write::Conflict(Stored::absent())), write)
+        rows.first().map_or(Ok(Write::Conflict(Stored::absent())), parse_write)
     }
 
     async fn query_batch(
@@ -111,14 +112,14 @@ impl Door {
             // This needs no privilege to write.
             return self.query(link, sql::LOAD_MANY, &[&names]).await;
         }
-        let notifications = Notifications::of(statements);
+        let notifications = Notifications::from_statements(statements);
         let values: Values<'_> = &[
             &names,
             &column(statements, |it| it.is_write().then_some(it.version as i64)),
             &column(statements, |it| it.time_base_micros().map(u64::cast_signed)),
             &column(statements, |it| it.text.as_str()),
             &column(statements, |it| it.valid_for_micros() as i64),
-            &column(statements, |it| it.place.as_str()),
+            &column(statements, |it| it.entry.as_str()),
             &notifications.names,
             &notifications.channels,
             &notifications.messages,
@@ -146,16 +147,16 @@ impl Door {
         };
         if self.claims.events.is_read_only() {
             return match rows {
-                Err(error) if errors::lacks_tables(&error) => Ok(Vec::new()),
-                rows => rows.map_err(|error| errors::of_read(error, &self.target.sql)),
+                Err(error) if errors::is_missing_table(&error) => Ok(Vec::new()),
+                rows => rows.map_err(|error| errors::read_error(error, &self.target.sql)),
             };
         }
         rows.map_err(|error| {
             if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
                 // Another server has become the primary.
-                link.suspect();
+                link.reconnect();
             }
-            errors::of_statement(error, &self.target.sql)
+            errors::statement_error(error, &self.target.sql)
         })
     }
 }
@@ -174,14 +175,14 @@ struct Notifications<'a> {
 }
 
 impl<'a> Notifications<'a> {
-    fn of(statements: &[&'a Statement]) -> Notifications<'a> {
+    fn from_statements(statements: &[&'a Statement]) -> Notifications<'a> {
         let mut all = Notifications::default();
         for statement in statements {
             for notification in &statement.notifications {
                 all.names.push(statement.name.as_str());
-                all.channels.push(channel(notification.client));
+                all.channels.push(notify_channel(notification.client));
                 all.messages.push(&notification.message);
-                all.tokens.push(notification.token as i64);
+                all.tokens.push(notification.token_offset as i64);
             }
         }
         all
@@ -189,7 +190,7 @@ impl<'a> Notifications<'a> {
 }
 
 /// The channel on which a client is notified about its claims.
-pub(super) fn channel(client: u64) -> String {
+pub(super) fn notify_channel(client: u64) -> String {
     format!("leasehold_{client:016x}")
 }
 
@@ -207,21 +208,22 @@ fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Wri
     }
 }
 
-pub(super) fn name(row: &Row) -> Result<&str, Error> {
-    row.try_get(6).map_err(foreign)
+pub(super) fn row_name(row: &Row) -> Result<&str, Error> {
+    row.try_get(6).map_err(column_error)
 }
 
 /// Reads a row of `create.sql` or `swap.sql`.
-fn write(row: &Row) -> Result<Write, Error> {
-    let done: bool = row.try_get(0).map_err(foreign)?;
-    let stored = stored(row)?;
-    Ok(if done { Write::Done(stored.version) } else { Write::Conflict(stored) })
+fn parse_write(row: &Row) -> Result<Write, Error> {
+    let is_done: bool = row.try_get(0).map_err(column_error)?;
+    let stored = parse_row(row)?;
+    Ok(if is_done { Write::Done(stored.version) } else { Write::Conflict(stored) })
 }
 
-pub(super) fn stored(row: &Row) -> Result<Stored, Error> {
-    let number = |at| row.try_get::<_, i64>(at).map(i64::cast_unsigned).map_err(foreign);
-    let instant = |at| number(at).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
-    let text = row.try_get(4).map_err(foreign)?;
+pub(super) fn parse_row(row: &Row) -> Result<Stored, Error> {
+    let number = |index| row.try_get::<_, i64>(index).map(i64::cast_unsigned).map_err(column_error);
+    let instant =
+        |index| number(index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
+    let text = row.try_get(4).map_err(column_error)?;
     Ok(Stored {
         version: number(1)?,
         time_base: instant(2)?,
@@ -232,6 +234,6 @@ pub(super) fn stored(row: &Row) -> Result<Stored, Error> {
     })
 }
 
-pub(super) fn foreign(error: tokio_postgres::Error) -> Error {
+pub(super) fn column_error(error: tokio_postgres::Error) -> Error {
     Error::config("the lock table has unexpected column types").caused_by(error)
 }

@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream as Encrypted;
 pub(super) struct Tls {
     config: Arc<ClientConfig>,
     /// True if the login must be bound to the server's certificate.
-    binds: bool,
+    binds_channel: bool,
 }
 
 pub(super) struct Connector {
@@ -30,25 +30,25 @@ pub(super) struct Connector {
 
 pub(super) struct Stream<S> {
     inner: Encrypted<S>,
-    binds: bool,
+    binds_channel: bool,
 }
 
 impl Tls {
     /// Fails if a certificate or key file cannot be used.
-    pub(super) fn read(own: &StoreUrl) -> Result<Tls, Error> {
-        let mode = own.get("sslmode").unwrap_or_default();
-        let roots = match own.ca_file() {
+    pub(super) fn from_url(url: &StoreUrl) -> Result<Tls, Error> {
+        let mode = url.get("sslmode").unwrap_or_default();
+        let roots = match url.ca_file() {
             // As in `psql`.
-            Some("system") if own.get("ca").is_none() => Roots::System,
+            Some("system") if url.get("ca").is_none() => Roots::System,
             file => file.into(),
         };
         let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
-        let verify = own.verify.min(if any_host { Verify::Chain } else { Verify::All });
-        let mut config = client_config(roots, verify, own.client_cert())?;
-        if own.get("sslnegotiation") == Some("direct") {
+        let verify = url.verify.min(if any_host { Verify::Chain } else { Verify::All });
+        let mut config = client_config(roots, verify, url.client_cert())?;
+        if url.get("sslnegotiation") == Some("direct") {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }
-        Ok(Tls { config, binds: own.get("channel_binding") == Some("require") })
+        Ok(Tls { config, binds_channel: url.get("channel_binding") == Some("require") })
     }
 }
 
@@ -69,17 +69,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
-            let Connector { tls: Tls { config, binds }, host } = self;
+            let Connector { tls: Tls { config, binds_channel }, host } = self;
             let inner = TlsConnector::from(config).connect(host, stream).await?;
-            Ok(Stream { inner, binds })
+            Ok(Stream { inner, binds_channel })
         })
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     fn channel_binding(&self) -> ChannelBinding {
-        let shown = self.inner.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        match shown.filter(|_| self.binds).and_then(|shown| fingerprint(shown)) {
+        let cert = self.inner.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        match cert.filter(|_| self.binds_channel).and_then(|cert| fingerprint(cert)) {
             Some(fingerprint) => ChannelBinding::tls_server_end_point(fingerprint),
             None => ChannelBinding::none(),
         }
@@ -89,15 +89,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
 /// Hashes a certificate with the hash of its signature (RFC 5929). `None` for an uncommon hash.
 fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
     let parsed = X509::parse(certificate)?;
-    let is =
-        |known: &[alg_id::AlgorithmIdentifier]| known.iter().any(|id| parsed.is_signed_with(id));
-    let suite = if is(&[alg_id::RSA_PKCS1_SHA256, alg_id::ECDSA_SHA256, alg_id::RSA_PSS_SHA256]) {
-        TLS13_AES_128_GCM_SHA256
-    } else if is(&[alg_id::RSA_PKCS1_SHA384, alg_id::ECDSA_SHA384, alg_id::RSA_PSS_SHA384]) {
-        TLS13_AES_256_GCM_SHA384
-    } else {
-        return None;
+    let uses_any = |algorithms: &[alg_id::AlgorithmIdentifier]| {
+        algorithms.iter().any(|id| parsed.is_signed_with(id))
     };
+    let suite =
+        if uses_any(&[alg_id::RSA_PKCS1_SHA256, alg_id::ECDSA_SHA256, alg_id::RSA_PSS_SHA256]) {
+            TLS13_AES_128_GCM_SHA256
+        } else if uses_any(&[
+            alg_id::RSA_PKCS1_SHA384,
+            alg_id::ECDSA_SHA384,
+            alg_id::RSA_PSS_SHA384,
+        ]) {
+            TLS13_AES_256_GCM_SHA384
+        } else {
+            return None;
+        };
     // rustls exposes its hash functions only through the cipher suites that use them.
     let SupportedCipherSuite::Tls13(suite) = suite else { return None };
     Some(suite.common.hash_provider.hash(certificate).as_ref().to_vec())

@@ -1,8 +1,8 @@
 //! Stores a fallback's access record as one more record, under a name that no lock can have.
 
-use super::locks::{Locks, MOST_APPENDED};
-use super::store::{Change, RecordStore, Write, ZERO};
-use super::text::unreadable;
+use super::locks::{Locks, MAX_APPENDED};
+use super::store::{Change, RecordStore, TIME_ZERO, Write};
+use super::text::parse_error;
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use leasehold_core::access::{AccessRecord, AccessReply, AccessRequest, AccessWish};
@@ -12,7 +12,7 @@ impl<S: RecordStore> Locks<S> {
     /// reader replays all appended requests.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
         if matches!(request.wish, AccessWish::Join { .. }) {
-            request.history = S::HISTORY.into();
+            request.history = S::TIMELINE_MARKER.into();
         }
         let request = &request;
         let name = ResourceName::reserved("access");
@@ -20,21 +20,21 @@ impl<S: RecordStore> Locks<S> {
             // Every lock of this client depends on this lease.
             scheduler.set_renewing(&name, true);
         }
-        let look = AccessRequest { wish: AccessWish::Look, history: "".into(), ..request.clone() };
+        let read = AccessRequest { wish: AccessWish::Look, history: "".into(), ..request.clone() };
         let stored = if request.wish == AccessWish::Look {
             self.store.load(&name).await?
         } else {
             let mut record = AccessRecord::default();
-            let reply = record.apply(ZERO, request);
-            match self.store.create(&name, &record.write(ZERO), &request.line()).await? {
+            let reply = record.apply(TIME_ZERO, request);
+            match self.store.create(&name, &record.write(TIME_ZERO), &request.line()).await? {
                 Write::Done(_) => return Ok(reply),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
             }
         };
-        let mut record = AccessRecord::read(&stored.text, stored.time_base).map_err(unreadable)?;
-        let reply = record.apply(stored.now, &look);
+        let mut record = AccessRecord::read(&stored.text, stored.time_base).map_err(parse_error)?;
+        let reply = record.apply(stored.now, &read);
         let appended = stored.text.lines().filter(|line| line.starts_with('+')).count();
-        if appended > MOST_APPENDED && !self.claims.events.is_read_only() {
+        if appended > MAX_APPENDED && !self.claims.events.is_read_only() {
             let text = record.write(stored.now);
             let change =
                 Change { time_base: Some(stored.now), ..Change::new(stored.version, &text) };

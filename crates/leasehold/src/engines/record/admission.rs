@@ -18,36 +18,36 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueLimit {
     /// One waiter is admitted per this many round trips in a heartbeat interval.
-    pub(crate) round_trips: u32,
-    pub(crate) most: usize,
+    pub(crate) trips_per_waiter: u32,
+    pub(crate) max_len: usize,
 }
 
 impl QueueLimit {
     /// For databases. A record has about 170 bytes for each waiter.
-    pub(crate) const DATABASE: QueueLimit = QueueLimit { round_trips: 4, most: 1000 };
+    pub(crate) const DATABASE: QueueLimit = QueueLimit { trips_per_waiter: 4, max_len: 1000 };
 
     /// For stores where a conflict costs a new connection, or each write is sent to all waiters.
-    pub(crate) const HTTP: QueueLimit = QueueLimit { round_trips: 8, most: 32 };
+    pub(crate) const HTTP: QueueLimit = QueueLimit { trips_per_waiter: 8, max_len: 32 };
 
-    fn length(self, round_trip: Duration, heartbeat: Duration) -> usize {
-        let fits = |span: Duration| span.as_micros() / round_trip.as_micros().max(1);
+    fn len_for(self, rtt: Duration, heartbeat: Duration) -> usize {
+        let trips_in = |duration: Duration| duration.as_micros() / rtt.as_micros().max(1);
         // With this many attempts per heartbeat, a holder succeeds even if the queue is busy.
-        if fits(heartbeat) >= 400 {
-            return self.most;
+        if trips_in(heartbeat) >= 400 {
+            return self.max_len;
         }
         // A few waiters keep their order even with a short TTL.
-        let least = fits(Duration::from_secs(1)).clamp(2, 8);
-        (fits(heartbeat / self.round_trips).max(least) as usize).min(self.most)
+        let min_len = trips_in(Duration::from_secs(1)).clamp(2, 8);
+        (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
     }
 }
 
 /// Estimates the round-trip time to the store. Holds the estimate and the number of samples.
 #[derive(Debug, Default)]
-pub(crate) struct RoundTrip(Mutex<(Duration, u32)>);
+pub(crate) struct RttEstimator(Mutex<(Duration, u32)>);
 
-impl RoundTrip {
+impl RttEstimator {
     /// The estimate falls at once but rises slowly, since one slow request means little.
-    pub(crate) fn note(&self, sample: Duration) {
+    pub(crate) fn add_sample(&self, sample: Duration) {
         let (estimate, samples) = &mut *self.0.locked();
         *estimate = if *samples == 0 { sample } else { sample.min(*estimate + *estimate / 16) };
         *samples = samples.saturating_add(1);
@@ -59,59 +59,59 @@ impl RoundTrip {
 }
 
 impl<S: RecordStore> Locks<S> {
-    fn queue_length(&self, request: &Request) -> usize {
+    fn queue_limit(&self, request: &Request) -> usize {
         if self.store.limits_writes() {
             // The heartbeats of more waiters would leave no writes for the holder.
             return 1;
         }
-        S::QUEUE.length(self.round_trip.estimate(), request.terms.place_margin)
+        S::QUEUE_LIMIT.len_for(self.rtt.estimate(), request.terms.place_margin)
     }
 
     /// True if the queue limit affects this request, and its estimate needs another sample.
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
-        let (round_trip, samples) = *self.round_trip.0.locked();
-        let length = if samples == 0 { 2 } else { self.queue_length(request) };
-        let has_time = self.world.now() + round_trip * 8 < request.deadline;
-        samples < 3 && waits(request) && record.places.len() >= length && has_time
+        let (rtt, samples) = *self.rtt.0.locked();
+        let limit = if samples == 0 { 2 } else { self.queue_limit(request) };
+        let has_time = self.runtime.now() + rtt * 8 < request.deadline;
+        samples < 3 && is_waiting_claim(request) && record.places.len() >= limit && has_time
     }
 
     /// True if a waiting claim may join the queue, or refresh its entry.
     pub(crate) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
-        let (claim, length) = (request.claim, self.queue_length(request));
+        let (claim, limit) = (request.claim, self.queue_limit(request));
         let ahead = record.waiters_before(now, claim);
         let mut claims = self.claims.open();
-        let Some(open) = claims.get_mut(&claim) else { return ahead < length };
-        if has_place(record, now, request) {
+        let Some(open) = claims.get_mut(&claim) else { return ahead < limit };
+        if is_in_queue(record, now, request) {
             // A waiter does not lose its entry just because the estimate has risen a little.
-            open.is_outside = ahead >= (length + length / 2).min(S::QUEUE.most);
-            return !open.is_outside;
+            open.outside_queue = ahead >= (limit + limit / 2).min(S::QUEUE_LIMIT.max_len);
+            return !open.outside_queue;
         }
         // The tasks of one client must not keep all other clients out.
-        let has_room = ahead < length
-            || ahead < S::QUEUE.most && {
+        let has_room = ahead < limit
+            || ahead < S::QUEUE_LIMIT.max_len && {
                 let clients: BTreeSet<u64> =
                     record.places.iter().map(|it| it.claim.client()).collect();
-                clients.len() < length && !clients.contains(&claim.client())
+                clients.len() < limit && !clients.contains(&claim.client())
             };
         // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more
         // of them try to join, so it settles at the length at which as many join as leave.
         let heartbeat = request.terms.place_margin.as_micros().max(1);
-        let slowness = self.round_trip.estimate().as_micros() * 384 / heartbeat;
-        let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(length) / length;
-        let tries = !open.is_outside || self.world.random().is_multiple_of(1 << halvings);
-        let is_admitted = has_room && tries;
-        open.is_outside |= !is_admitted;
+        let slowness = self.rtt.estimate().as_micros() * 384 / heartbeat;
+        let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(limit) / limit;
+        let may_join = !open.outside_queue || self.runtime.random().is_multiple_of(1 << halvings);
+        let is_admitted = has_room && may_join;
+        open.outside_queue |= !is_admitted;
         is_admitted
     }
 
     /// True if a request that has had a conflict has no time for another attempt.
     pub(crate) fn is_out_of_time(&self, request: &Request) -> bool {
-        self.world.now() + self.round_trip.estimate() * 6 > request.deadline
+        self.runtime.now() + self.rtt.estimate() * 6 > request.deadline
     }
 
     /// True if requests pause after a conflict. Renewals, releases and the claims that `record` has
     /// granted go first, and so do requests that a renewal of this client is queued behind.
-    pub(crate) fn gives_way(&self, requests: &[Request], record: &Record) -> bool {
+    pub(crate) fn should_back_off(&self, requests: &[Request], record: &Record) -> bool {
         let holds = |request: &Request| record.holds.iter().any(|it| it.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
         let renews = |open: &OpenClaim| open.is_renewing && open.name == requests[0].resource;
@@ -130,20 +130,20 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// Returns a random delay after a conflict, during which the holders can write.
-    pub(crate) fn backoff(&self, tries: usize, request: &Request) -> Duration {
-        let slow = (self.round_trip.estimate() * 2).saturating_sub(Duration::from_millis(10));
-        let longest = slow.max(Duration::from_micros(500)) * (1 << tries.min(5));
-        let longest = longest.min(request.deadline.since(self.world.now()) / 3);
-        longest / 1000 * (self.world.random() % 1000) as u32
+    pub(crate) fn backoff(&self, attempt: usize, request: &Request) -> Duration {
+        let base = (self.rtt.estimate() * 2).saturating_sub(Duration::from_millis(10));
+        let max_delay = base.max(Duration::from_micros(500)) * (1 << attempt.min(5));
+        let max_delay = max_delay.min(request.deadline.since(self.runtime.now()) / 3);
+        max_delay / 1000 * (self.runtime.random() % 1000) as u32
     }
 }
 
-pub(crate) fn waits(request: &Request) -> bool {
-    matches!(request.operation, Operation::Claim(ask) if ask.wait)
+pub(crate) fn is_waiting_claim(request: &Request) -> bool {
+    matches!(request.operation, Operation::Claim(options) if options.wait)
 }
 
-pub(crate) fn has_place(record: &Record, now: Instant, request: &Request) -> bool {
-    record.places.iter().any(|place| place.claim == request.claim && now < place.end)
+pub(crate) fn is_in_queue(record: &Record, now: Instant, request: &Request) -> bool {
+    record.places.iter().any(|entry| entry.claim == request.claim && now < entry.end)
 }
 
 #[cfg(test)]
@@ -151,10 +151,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queues_have_the_documented_lengths_at_the_default_ttl() {
+    fn queue_limits_at_default_ttl_match_documentation() {
         let lengths = |limit: QueueLimit, heartbeat| {
             let ms = Duration::from_millis;
-            [5, 20, 60, 250].map(|round_trip| limit.length(ms(round_trip), ms(heartbeat)))
+            [5, 20, 60, 250].map(|rtt| limit.len_for(ms(rtt), ms(heartbeat)))
         };
 
         assert_eq!(lengths(QueueLimit::DATABASE, 2000), [1000, 25, 8, 4]);

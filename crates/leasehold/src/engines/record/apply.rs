@@ -1,10 +1,10 @@
 //! Applies the pending requests for a lock to its record by the core's rules, in a single write.
 
-use super::admission::{has_place, waits};
-use super::known::Known;
+use super::admission::{is_in_queue, is_waiting_claim};
+use super::cached_record::CachedRecord;
 use super::locks::Locks;
 use super::store::{Change, Notification, RecordStore, Stored, Write};
-use super::text::{self, Clients};
+use super::text::{self, ClientLines};
 use crate::engine::{Operation, Reply, Request};
 use crate::error::Error;
 use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
@@ -20,113 +20,114 @@ impl<S: RecordStore> Locks<S> {
     pub(super) async fn apply(
         &self,
         requests: &[Request],
-        known: Option<Known>,
-        most_tries: usize,
+        cached: Option<CachedRecord>,
+        max_attempts: usize,
     ) -> Result<Vec<Reply>, Error> {
         let name = &requests[0].resource;
-        let mut known = match known {
-            Some(known) => known,
-            None => self.read(requests).await?,
+        let mut cached = match cached {
+            Some(cached) => cached,
+            None => self.cached_or_load(requests).await?,
         };
         let mut has_conflicted = false;
-        for tries in 0..most_tries {
-            if let Some(blocker) = known.stored.blocker {
-                if blocker.by != Some(requests[0].claim) || tries > 2 {
-                    return self.refuse_all(requests, blocker).await;
+        for attempt in 0..max_attempts {
+            if let Some(blocker) = cached.stored.blocker {
+                if blocker.by != Some(requests[0].claim) || attempt > 2 {
+                    return self.blocked_replies(requests, blocker).await;
                 }
                 // It is this claim's turn in the foreign queue. Its record replaces the hold that
                 // the other engine has granted, unless an operator has revoked that hold first.
-                let now = known.stored.now;
-                known.stored = Stored { now, time_base: now, ..Stored::absent() };
+                let now = cached.stored.now;
+                cached.stored = Stored { now, time_base: now, ..Stored::absent() };
             }
-            let before = text::read(&known.stored)?;
+            let before = text::read(&cached.stored)?;
             if self.needs_sample(&before, &requests[0]) {
-                known = self.load(name).await?;
+                cached = self.load(name).await?;
                 continue;
             }
-            let applied = Applied::new(before.clone(), requests, &known, |record, request| {
+            let update = Update::new(before.clone(), requests, &cached, |record, request| {
                 let gives_up = has_conflicted && self.is_out_of_time(request);
-                self.admits(record, known.stored.now, request) && !gives_up
+                self.admits(record, cached.stored.now, request) && !gives_up
             });
-            if applied.record == before {
-                if known.slack.is_zero() {
-                    let version = known.stored.version;
-                    self.note(name, &before, known);
-                    return Ok(self.finish(applied, requests, version));
+            if update.record == before {
+                if cached.slack.is_zero() {
+                    let version = cached.stored.version;
+                    self.cache_record(name, &before, cached);
+                    return Ok(self.make_replies(update, requests, version));
                 }
                 // The cached record may be outdated.
-                known = self.load(name).await?;
+                cached = self.load(name).await?;
                 continue;
             }
-            let (text, sent) = (self.text(name, &applied.record, &known.stored), self.world.now());
-            let mut notes = notifications(&applied.grants, &applied.revoked);
-            notes.extend(applied.to_ask_again.iter().copied().map(Notification::ask_again));
-            match self.write(name, &known.stored, &text, &notes).await? {
+            let (text, sent_at) =
+                (self.encode(name, &update.record, &cached.stored), self.runtime.now());
+            let mut messages = to_notifications(&update.grants, &update.revoked);
+            messages.extend(update.to_retry.iter().copied().map(Notification::retry));
+            match self.write(name, &cached.stored, &text, &messages).await? {
                 Write::Done(version) => {
-                    self.round_trip.note(self.world.now().since(sent));
-                    if known.stored.version != 0 {
-                        self.note(name, &applied.record, known.replaced(version, text));
+                    self.rtt.add_sample(self.runtime.now().since(sent_at));
+                    if cached.stored.version != 0 {
+                        self.cache_record(name, &update.record, cached.after_write(version, text));
                     }
-                    if applied.has_more {
+                    if update.has_more_grants {
                         // If this fails, the waiters' own requests make the remaining grants.
-                        let _ = self.settle(name).await;
+                        let _ = self.grant_remaining(name).await;
                     }
-                    return Ok(self.finish(applied, requests, version));
+                    return Ok(self.make_replies(update, requests, version));
                 }
                 Write::Appended(stored) | Write::Conflict(stored) => {
-                    known = Known::told(stored, (sent, self.world.now()));
+                    cached = CachedRecord::from_reply(stored, (sent_at, self.runtime.now()));
                 }
             }
             has_conflicted = true;
-            if self.gives_way(requests, &before) {
-                self.world.sleep(self.backoff(tries, &requests[0])).await;
+            if self.should_back_off(requests, &before) {
+                self.runtime.sleep(self.backoff(attempt, &requests[0])).await;
                 // A contended record has changed again in the meantime.
-                known = self.load(name).await?;
+                cached = self.load(name).await?;
             }
         }
         Ok(Vec::new())
     }
 
-    async fn read(&self, requests: &[Request]) -> Result<Known, Error> {
-        let (name, sent) = (&requests[0].resource, self.world.now());
-        let follows_unanswered = requests.iter().any(|request| {
+    async fn cached_or_load(&self, requests: &[Request]) -> Result<CachedRecord, Error> {
+        let (name, sent_at) = (&requests[0].resource, self.runtime.now());
+        let may_overtake_claim = requests.iter().any(|request| {
             matches!(request.operation, Operation::Release(_))
-                && self.claims.open().get(&request.claim).is_some_and(|open| open.unanswered)
+                && self.claims.open().get(&request.claim).is_some_and(|open| open.lost_reply)
         });
-        if follows_unanswered {
+        if may_overtake_claim {
             // The claim may still be in flight on a lost connection. A write is ordered after it,
             // whereas a read would miss it.
             let stored = match self.store.create(name, "", "").await? {
                 Write::Done(_) => Stored::absent(),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
             };
-            return Ok(Known::told(stored, (sent, self.world.now())));
+            return Ok(CachedRecord::from_reply(stored, (sent_at, self.runtime.now())));
         }
-        let recalled = self.claims.locks().recall(name, sent);
-        match recalled {
-            Some(known) => Ok(known),
+        let from_cache = self.claims.locks().take_fresh(name, sent_at);
+        match from_cache {
+            Some(cached) => Ok(cached),
             None => self.load(name).await,
         }
     }
 
-    async fn load(&self, name: &ResourceName) -> Result<Known, Error> {
-        let sent = self.world.now();
+    async fn load(&self, name: &ResourceName) -> Result<CachedRecord, Error> {
+        let sent_at = self.runtime.now();
         let stored = self.store.load(name).await?;
-        self.round_trip.note(self.world.now().since(sent));
-        Ok(Known::told(stored, (sent, self.world.now())))
+        self.rtt.add_sample(self.runtime.now().since(sent_at));
+        Ok(CachedRecord::from_reply(stored, (sent_at, self.runtime.now())))
     }
 
     /// Caches only records with several permits, whose claims write often. The holder of a mutex
     /// caches its record as an [`UncontendedHold`](super::uncontended::UncontendedHold).
-    fn note(&self, name: &ResourceName, record: &Record, known: Known) {
+    fn cache_record(&self, name: &ResourceName, record: &Record, cached: CachedRecord) {
         if record.capacity > 1 && !record.is_idle() {
-            self.claims.locks().note(name, known);
+            self.claims.locks().cache(name, cached);
         }
     }
 
     /// Returns the replies while a client of another engine holds the lock. Waiting claims join
     /// that engine's queue, if it has one.
-    async fn refuse_all(
+    async fn blocked_replies(
         &self,
         requests: &[Request],
         blocker: Blocker,
@@ -134,11 +135,13 @@ impl<S: RecordStore> Locks<S> {
         let mut replies = Vec::with_capacity(requests.len());
         for request in requests {
             replies.push(match request.operation {
-                Operation::Claim(ask) if ask.wait && S::HAS_OTHER_QUEUE => {
-                    self.enter_other_queue(request, blocker).await?
+                Operation::Claim(options) if options.wait && S::HAS_FOREIGN_QUEUE => {
+                    self.enqueue_foreign(request, blocker).await?
                 }
                 // The claim is in no queue, and polls until that hold ends.
-                Operation::Claim(ask) if ask.wait => Reply::Claim(Ok(ClaimReply::Queued(blocker))),
+                Operation::Claim(options) if options.wait => {
+                    Reply::Claim(Ok(ClaimReply::Queued(blocker)))
+                }
                 Operation::Claim(_) => Reply::Claim(Ok(ClaimReply::Busy(blocker))),
                 Operation::Renew { .. } => Reply::Renew(Ok(RenewReply::Lost)),
                 Operation::Release(_) => Reply::Release(Ok(ReleaseReply::Taken(blocker))),
@@ -147,32 +150,33 @@ impl<S: RecordStore> Locks<S> {
         Ok(replies)
     }
 
-    async fn enter_other_queue(&self, request: &Request, blocker: Blocker) -> Result<Reply, Error> {
+    async fn enqueue_foreign(&self, request: &Request, blocker: Blocker) -> Result<Reply, Error> {
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
             // Set before the claim is sent, so that a release always follows it to that queue.
-            open.is_queued = true;
+            open.in_foreign_queue = true;
         }
-        if let Some(reply) = self.in_other_queue(request).await? {
+        if let Some(reply) = self.send_foreign(request).await? {
             return Ok(reply);
         }
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
-            open.is_blocked = true;
+            open.blocked_by_foreign = true;
         }
         // The lock was released in the meantime, so the claim retries soon.
-        let soon = Blocker { lease_left: Some(Duration::ZERO), ..blocker };
-        Ok(Reply::Claim(Ok(ClaimReply::Queued(soon))))
+        let retry_soon = Blocker { lease_left: Some(Duration::ZERO), ..blocker };
+        Ok(Reply::Claim(Ok(ClaimReply::Queued(retry_soon))))
     }
 
     /// Returns the replies, once the record that they describe is stored as `version`.
-    fn finish(&self, applied: Applied, requests: &[Request], write: u64) -> Vec<Reply> {
-        for (claim, in_use) in applied.disagreed {
-            self.claims.events.capacity(claim, in_use);
+    fn make_replies(&self, update: Update, requests: &[Request], version: u64) -> Vec<Reply> {
+        for (claim, capacity) in update.wrong_capacity {
+            self.claims.events.capacity(claim, capacity);
         }
-        let replies = applied.replies.into_iter().zip(requests);
-        let answer = |(reply, request): (RecordReply, &Request)| {
-            told(reply, request, write).unwrap_or_else(|error| request.refuse(error.on(S::NAME)))
+        let replies = update.replies.into_iter().zip(requests);
+        let resolve = |(reply, request): (RecordReply, &Request)| {
+            to_reply(reply, request, version)
+                .unwrap_or_else(|error| request.refuse(error.on(S::NAME)))
         };
-        replies.map(answer).collect()
+        replies.map(resolve).collect()
     }
 
     /// Changes how many permits a lock has: see
@@ -191,20 +195,20 @@ impl<S: RecordStore> Locks<S> {
             if record == before {
                 return Ok(reply);
             }
-            let text = self.text(name, &record, &stored);
-            match self.write(name, &stored, &text, &notifications(&grants, &[])).await? {
+            let text = self.encode(name, &record, &stored);
+            match self.write(name, &stored, &text, &to_notifications(&grants, &[])).await? {
                 Write::Done(_) => {
                     // If this fails, the waiters' own requests make the remaining grants.
-                    let _ = self.settle(name).await;
+                    let _ = self.grant_remaining(name).await;
                     return Ok(reply);
                 }
-                Write::Appended(other) | Write::Conflict(other) => stored = other,
+                Write::Appended(current) | Write::Conflict(current) => stored = current,
             }
         }
     }
 
     /// Makes the grants for which a single write had too few tokens.
-    pub(super) async fn settle(&self, name: &ResourceName) -> Result<(), Error> {
+    pub(super) async fn grant_remaining(&self, name: &ResourceName) -> Result<(), Error> {
         loop {
             let stored = self.store.load(name).await?;
             let mut record = text::read(&stored)?;
@@ -212,14 +216,14 @@ impl<S: RecordStore> Locks<S> {
             if grants.is_empty() {
                 return Ok(());
             }
-            let text = self.text(name, &record, &stored);
-            self.write(name, &stored, &text, &notifications(&grants, &[])).await?;
+            let text = self.encode(name, &record, &stored);
+            self.write(name, &stored, &text, &to_notifications(&grants, &[])).await?;
         }
     }
 
     /// Returns the text of a record that is to replace `stored`.
-    fn text(&self, name: &ResourceName, record: &Record, stored: &Stored) -> String {
-        text::write(record, stored.now, &Clients::of(&stored.text, &self.about(name)))
+    fn encode(&self, name: &ResourceName, record: &Record, stored: &Stored) -> String {
+        text::write(record, stored.now, &ClientLines::new(&stored.text, &self.own_line(name)))
     }
 
     /// Replaces the record that was read.
@@ -236,14 +240,14 @@ impl<S: RecordStore> Locks<S> {
         // Times count from the read, so that no time is lost between it and the write. A lease from
         // then on is long enough: its request was sent earlier, or it includes the slack.
         let (version, time_base) = (stored.version, Some(stored.now));
-        let valid_for = Change::ALWAYS;
+        let valid_for = Change::NO_LIMIT;
         self.store.swap(name, Change { version, time_base, valid_for, text, notifications }).await
     }
 }
 
 /// The result of applying requests to a record.
 #[derive(Default)]
-struct Applied {
+struct Update {
     record: Record,
     /// The replies to a prefix of the requests.
     replies: Vec<RecordReply>,
@@ -251,60 +255,60 @@ struct Applied {
     grants: Vec<Grant>,
     revoked: Vec<ClaimId>,
     /// The waiters that must repeat their request: see [`Record::to_ask_again`].
-    to_ask_again: Vec<ClaimId>,
+    to_retry: Vec<ClaimId>,
     /// Claims that expect a different number of permits, each with the number in use.
-    disagreed: Vec<(ClaimId, u32)>,
+    wrong_capacity: Vec<(ClaimId, u32)>,
     /// True if the tokens of another write would allow more grants.
-    has_more: bool,
+    has_more_grants: bool,
 }
 
-impl Applied {
+impl Update {
     /// `admits` returns whether a waiting claim may join the queue or refresh its entry.
     fn new(
         record: Record,
         requests: &[Request],
-        known: &Known,
+        cached: &CachedRecord,
         admits: impl Fn(&Record, &Request) -> bool,
-    ) -> Applied {
-        let (now, mut tokens) = (known.stored.now, Tokens::of_next_write());
-        let mut applied = Applied { record, ..Applied::default() };
+    ) -> Update {
+        let (now, mut tokens) = (cached.stored.now, Tokens::of_next_write());
+        let mut update = Update { record, ..Update::default() };
         for request in requests {
             if tokens.is_used_up() {
                 break;
             }
-            let record = &mut applied.record;
-            let later = record_request(request, known);
-            if waits(request)
+            let record = &mut update.record;
+            let padded = pad_request(request, cached);
+            if is_waiting_claim(request)
                 && !admits(record, request)
-                && let Some(reply) = reply_without_write(record, now, request, &later)
+                && let Some(reply) = reply_without_write(record, now, request, &padded)
             {
-                applied.replies.push(RecordReply::Claim(reply));
+                update.replies.push(RecordReply::Claim(reply));
                 continue;
             }
-            let Outcome { reply, grants, revoked } = record.execute(now, &later, &mut tokens);
-            if matches!(request.operation, Operation::Claim(ask) if ask.first) {
-                let in_use = record.other_capacity(request.want);
-                applied.disagreed.extend(in_use.map(|in_use| (request.claim, in_use)));
+            let Outcome { reply, grants, revoked } = record.execute(now, &padded, &mut tokens);
+            if matches!(request.operation, Operation::Claim(options) if options.first) {
+                let capacity = record.other_capacity(request.want);
+                update.wrong_capacity.extend(capacity.map(|capacity| (request.claim, capacity)));
             }
-            applied.to_ask_again.extend(record.to_ask_again(later.operation));
-            applied.replies.push(reply);
-            applied.grants.extend(grants);
-            applied.revoked.extend(revoked);
+            update.to_retry.extend(record.to_ask_again(padded.operation));
+            update.replies.push(reply);
+            update.grants.extend(grants);
+            update.revoked.extend(revoked);
         }
         if tokens.is_used_up() {
-            let mut rest = applied.record.clone();
-            applied.has_more = !rest.settle(now, &mut Tokens::of_next_write()).is_empty();
+            let mut rest = update.record.clone();
+            update.has_more_grants = !rest.settle(now, &mut Tokens::of_next_write()).is_empty();
         }
-        applied.tell_by_reply(requests);
-        applied
+        update.move_grants_to_replies(requests);
+        update
     }
 
     /// A claim that is about to get a reply needs no notification of its grant.
-    fn tell_by_reply(&mut self, requests: &[Request]) {
+    fn move_grants_to_replies(&mut self, requests: &[Request]) {
         let replies = &mut self.replies;
         self.grants.retain(|grant| {
             let last = requests.iter().rposition(|request| request.claim == grant.claim);
-            match last.and_then(|at| replies.get_mut(at)) {
+            match last.and_then(|index| replies.get_mut(index)) {
                 Some(RecordReply::Claim(reply @ ClaimReply::Queued(_))) => {
                     *reply = ClaimReply::Granted(*grant);
                     false
@@ -317,9 +321,9 @@ impl Applied {
 
 /// The store's clock may be ahead of the cached time by up to `slack`, so the lease, the queue
 /// entry and the cooldown are extended by that much.
-fn record_request(request: &Request, known: &Known) -> RecordRequest {
+fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
     let Request { claim, want, mut terms, mut operation, .. } = *request;
-    let slack = known.slack;
+    let slack = cached.slack;
     terms.ttl += slack;
     terms.place_life += slack;
     if let Operation::Release(ReleaseMode::Own { keep }) = &mut operation
@@ -335,33 +339,33 @@ fn reply_without_write(
     record: &Record,
     now: Instant,
     request: &Request,
-    claim: &RecordRequest,
+    padded: &RecordRequest,
 ) -> Option<ClaimReply> {
-    let outcome = record.clone().execute(now, claim, &mut Tokens::of_next_write());
+    let outcome = record.clone().execute(now, padded, &mut Tokens::of_next_write());
     let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else { return None };
     // A queued claim must not get `Busy`, or it would not withdraw when it is cancelled.
-    let is_queued = has_place(record, now, request);
+    let is_queued = is_in_queue(record, now, request);
     Some(if is_queued { ClaimReply::Queued(blocker) } else { ClaimReply::Busy(blocker) })
 }
 
 /// Converts a reply, and resolves its tokens against `base`, the version of the write.
-pub(super) fn told(reply: RecordReply, request: &Request, write: u64) -> Result<Reply, Error> {
+pub(super) fn to_reply(reply: RecordReply, request: &Request, base: u64) -> Result<Reply, Error> {
     let too_large = || Error::config("the store's versions are too large for a token").maybe_done();
-    let mut reply = reply.resolve(write).ok_or_else(too_large)?;
+    let mut reply = reply.resolve(base).ok_or_else(too_large)?;
     let bound = match &mut reply {
         RecordReply::Claim(ClaimReply::Granted(grant)) => Some(&mut grant.bound),
         RecordReply::Renew(RenewReply::Renewed(renewed)) => Some(&mut renewed.bound),
         _ => None,
     };
     // The holder gets only the TTL that it requested, even if the stored lease was padded.
-    if let Some(LeaseSpan::FromSend(span)) = bound {
-        *span = request.terms.ttl;
+    if let Some(LeaseSpan::FromSend(ttl)) = bound {
+        *ttl = request.terms.ttl;
     }
     Ok(reply.into())
 }
 
-fn notifications(grants: &[Grant], revoked: &[ClaimId]) -> Vec<Notification> {
-    let place = |grant: &Grant| Tokens::place_in_write(grant.token).unwrap_or(0);
-    let granted = grants.iter().filter_map(|grant| Notification::granted(grant, place(grant)));
+fn to_notifications(grants: &[Grant], revoked: &[ClaimId]) -> Vec<Notification> {
+    let offset = |grant: &Grant| Tokens::place_in_write(grant.token).unwrap_or(0);
+    let granted = grants.iter().filter_map(|grant| Notification::granted(grant, offset(grant)));
     granted.chain(revoked.iter().map(|claim| Notification::revoked(*claim))).collect()
 }

@@ -109,22 +109,27 @@ pub(crate) struct Batcher<D: BatchDatabase> {
     pub(crate) scheduler: Scheduler,
     links: Links<D>,
     claims: Claims,
-    world: World,
+    runtime: World,
 }
 
 impl<D: BatchDatabase> Batcher<D> {
     /// `first` opens the first connection, and `others` those that are added when needed.
-    pub(crate) fn new(first: Arc<D>, others: Arc<D>, world: &World, claims: &Claims) -> Arc<Self> {
-        let links = Links::new([Arc::clone(&first), Arc::clone(&others), others], world, claims);
+    pub(crate) fn new(
+        first: Arc<D>,
+        others: Arc<D>,
+        runtime: &World,
+        claims: &Claims,
+    ) -> Arc<Self> {
+        let links = Links::new([Arc::clone(&first), Arc::clone(&others), others], runtime, claims);
         let queue = Mutex::new(Queue::new(D::CREATES_CAN_BLOCK));
         let scheduler = Scheduler { queue, request_timed_out: Notify::new() };
-        let (claims, world) = (claims.clone(), world.clone());
-        Arc::new(Batcher { database: first, scheduler, links, claims, world })
+        let (claims, runtime) = (claims.clone(), runtime.clone());
+        Arc::new(Batcher { database: first, scheduler, links, claims, runtime })
     }
 
     /// The connection for statements that are not batched. They must not wait for a row lock.
     pub(crate) fn link(&self) -> &Link<D::Session> {
-        self.links.at(self.main_connection())
+        self.links.get_or_open(self.main_connection())
     }
 
     pub(crate) fn close(&self) {
@@ -152,11 +157,11 @@ impl<D: BatchDatabase> Batcher<D> {
             let max_batch_size = if D::can_batch(&statement) { MAX_BATCH_SIZE } else { 1 };
             let mut pending = Some(Pending { statement, reply, max_batch_size });
             if first_skipped.is_some() && self.can_wait() {
-                pending = pending.and_then(|it| self.scheduler.queue.locked().push_separate(it));
+                pending = pending.and_then(|it| self.scheduler.queue.locked().push_solo(it));
             }
             if let Some(pending) = pending {
                 if first_skipped.is_some() {
-                    self.world.sleep(delay).await;
+                    self.runtime.sleep(delay).await;
                     delay = MAX_RETRY_DELAY.min(delay * 2);
                 }
                 self.scheduler.queue.locked().push(pending);
@@ -166,7 +171,7 @@ impl<D: BatchDatabase> Batcher<D> {
                 Response::Executed(result) => return result,
                 Response::Skipped(statement) => statement,
             };
-            let now = self.world.now();
+            let now = self.runtime.now();
             if now.since(*first_skipped.get_or_insert(now)) > ROW_LOCK_TIMEOUT {
                 return Err(Error::unavailable("another transaction has locked this lock's row"));
             }
@@ -183,8 +188,8 @@ impl<D: BatchDatabase> Batcher<D> {
 
     /// True if there is a connection on which a statement may wait. Opens it if necessary.
     fn can_wait(&self) -> bool {
-        if self.claims.locks().has_many() {
-            self.links.at(Self::WAITING_CONNECTION);
+        if self.claims.locks().has_multiple() {
+            self.links.get_or_open(Self::WAITING_CONNECTION);
         }
         self.roles().iter().any(|role| role.may_wait)
     }
@@ -194,12 +199,12 @@ impl<D: BatchDatabase> Batcher<D> {
         use Class::{Blocking, Ordinary, Renewal};
 
         let mut roles = [Role::default(); MAX_CONNECTIONS];
-        let (main, has_many) = (self.main_connection(), self.claims.locks().has_many());
+        let (main, has_many) = (self.main_connection(), self.claims.locks().has_multiple());
         roles[main] = Role { classes: &[Renewal, Ordinary, Blocking], may_wait: !has_many };
         if !has_many {
             return roles;
         }
-        if main == 0 && self.links.at(1).is_open() {
+        if main == 0 && self.links.get_or_open(1).is_open() {
             roles[0].classes = &[Renewal, Ordinary];
             roles[1].classes = if D::CREATES_CAN_BLOCK { &[Blocking] } else { &[Ordinary] };
         }
@@ -214,21 +219,21 @@ impl<D: BatchDatabase> Batcher<D> {
         let roles = self.roles();
         let mut queue = self.scheduler.queue.locked();
         if !roles.iter().any(|role| role.may_wait)
-            && let Some(pending) = queue.take_separate()
+            && let Some(pending) = queue.take_solo()
         {
             queue.push(pending);
         }
         // The main connection is last, so that it stays free for renewals.
         for (connection, role) in roles.into_iter().enumerate().rev() {
             if queue.reserve(connection, role) {
-                self.world.spawn(Arc::clone(self).run_batch(connection, role));
+                self.runtime.spawn(Arc::clone(self).run_batch(connection, role));
             }
         }
     }
 
     /// Runs as a separate task, so that tasks that are already runnable add their statements first.
     async fn run_batch(self: Arc<Self>, connection: usize, reserved_role: Role) {
-        let link = self.links.at(connection);
+        let link = self.links.get_or_open(connection);
         self.gather().await;
         // The batch is formed afterwards, since callers may give up while a connection opens.
         let session = D::session(link).await;
@@ -277,12 +282,12 @@ impl<D: BatchDatabase> Batcher<D> {
         // A timeout alone proves nothing: that request may have had too little time.
         let watchdog = async {
             self.scheduler.request_timed_out.notified().await;
-            self.world.sleep(RESPONSE_TIMEOUT).await;
+            self.runtime.sleep(RESPONSE_TIMEOUT).await;
         };
         match select(pin!(execution), pin!(watchdog)).await {
             Either::Left((results, _)) => results,
             Either::Right(_) => {
-                link.suspect();
+                link.reconnect();
                 Err(BatchError::Failed(Error::unanswered()))
             }
         }

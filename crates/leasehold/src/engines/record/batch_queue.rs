@@ -67,7 +67,7 @@ pub(super) struct Queue {
     creates_can_block: bool,
     by_class: [VecDeque<Pending>; 3],
     /// A skipped statement that runs alone next, and waits for its row.
-    separate: Option<Pending>,
+    solo: Option<Pending>,
     renewing: FxHashSet<ResourceName>,
     /// The connection of each write in flight. The next write for that name waits, so that the
     /// writes of one lock keep their order across connections.
@@ -98,16 +98,16 @@ impl Queue {
     }
 
     /// Makes a statement the one that waits for its row. Returns it if another one already does.
-    pub(super) fn push_separate(&mut self, pending: Pending) -> Option<Pending> {
-        if self.separate.is_some() || self.connections.contains(&Activity::Waiting) {
+    pub(super) fn push_solo(&mut self, pending: Pending) -> Option<Pending> {
+        if self.solo.is_some() || self.connections.contains(&Activity::Waiting) {
             return Some(pending);
         }
-        self.separate.replace(pending)
+        self.solo.replace(pending)
     }
 
     /// Removes the statement that is to wait for its row, for when no connection can run it.
-    pub(super) fn take_separate(&mut self) -> Option<Pending> {
-        self.separate.take()
+    pub(super) fn take_solo(&mut self) -> Option<Pending> {
+        self.solo.take()
     }
 
     /// Requeues a batch that failed as a whole, to be retried in halves.
@@ -153,7 +153,7 @@ impl Queue {
     /// Marks an idle connection as busy if there are statements for it. Returns true if it did.
     pub(super) fn reserve(&mut self, connection: usize, role: Role) -> bool {
         let is_reserved = self.connections[connection] == Activity::Idle
-            && (role.may_wait && self.separate.is_some()
+            && (role.may_wait && self.solo.is_some()
                 || role.classes.iter().any(|class| self.is_due(*class)));
         if is_reserved {
             self.connections[connection] = Activity::Busy;
@@ -193,9 +193,9 @@ impl Queue {
         let has_renewals = role.classes.contains(&Class::Renewal)
             && !self.by_class[Class::Renewal as usize].is_empty();
         if role.may_wait && !has_renewals {
-            let mut separate = VecDeque::from_iter(self.separate.take());
-            batch.fill(&mut separate, &mut self.writing, 1);
-            self.separate = separate.pop_front();
+            let mut solo = VecDeque::from_iter(self.solo.take());
+            batch.fill(&mut solo, &mut self.writing, 1);
+            self.solo = solo.pop_front();
         }
         if batch.members.is_empty() {
             for class in role.classes {
@@ -219,7 +219,7 @@ impl Queue {
         let load = self.queued() + self.writing.len();
         self.expected_size = load.max(self.expected_size * 7 / 8).min(MAX_BATCH_SIZE);
         self.finished += 1;
-        self.writing.retain(|_, used| *used != connection);
+        self.writing.retain(|_, writer| *writer != connection);
         self.connections[connection] = Activity::Idle;
     }
 }
@@ -256,7 +256,7 @@ impl Batch {
                 queue.push_front(next);
                 break;
             }
-            if self.claim_name(&next.statement, writing) {
+            if self.reserve_name(&next.statement, writing) {
                 self.max_size = self.max_size.min(next.max_batch_size);
                 self.bytes += next.statement.size();
                 self.members.push(next);
@@ -274,7 +274,7 @@ impl Batch {
     }
 
     /// Returns false if the statement must wait for another one with its name.
-    fn claim_name(
+    fn reserve_name(
         &mut self,
         statement: &Statement,
         writing: &mut FxHashMap<ResourceName, usize>,
@@ -297,7 +297,7 @@ impl Batch {
 mod tests {
     use super::*;
 
-    const ALL: Role =
+    const ALL_CLASSES: Role =
         Role { classes: &[Class::Renewal, Class::Ordinary, Class::Blocking], may_wait: false };
 
     #[derive(Default)]
@@ -319,8 +319,8 @@ mod tests {
             self.queue.push(pending);
         }
 
-        fn texts(&mut self, connection: usize) -> Vec<String> {
-            let batch = self.queue.take_batch(connection, ALL);
+        fn take_texts(&mut self, connection: usize) -> Vec<String> {
+            let batch = self.queue.take_batch(connection, ALL_CLASSES);
             batch.into_iter().map(|pending| pending.statement.text).collect()
         }
     }
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_overtake_a_flood_of_claims() {
+    fn renewals_overtake_flood_of_claims() {
         let mut fixture = Fixture::default();
         (0..1000).for_each(|number| fixture.write(&format!("claim:{number}"), "claim"));
         fixture.write("queued", "promoted");
@@ -338,14 +338,14 @@ mod tests {
         fixture.queue.set_renewing(&name("renewed"), true);
         fixture.write("renewed", "renewal");
 
-        let batch = fixture.texts(0);
+        let batch = fixture.take_texts(0);
 
         assert_eq!(batch.len(), MAX_BATCH_SIZE);
         assert_eq!(batch[MAX_BATCH_SIZE - 2..], ["promoted", "renewal"]);
     }
 
     #[test]
-    fn a_flood_of_renewals_leaves_room_for_a_release() {
+    fn flood_of_renewals_leaves_room_for_release() {
         let mut fixture = Fixture::default();
         for lock in (0..1000).map(|number| number.to_string()) {
             fixture.queue.set_renewing(&name(&lock), true);
@@ -353,59 +353,59 @@ mod tests {
         }
         fixture.write("released", "release");
 
-        assert_eq!(fixture.texts(0).last().unwrap(), "release");
+        assert_eq!(fixture.take_texts(0).last().unwrap(), "release");
     }
 
     #[test]
-    fn a_small_batch_waits_for_one_other_batch_at_most() {
+    fn small_batch_waits_for_at_most_one_other_batch() {
         let mut fixture = Fixture::default();
         let mut send = |connection, prefix: &str| {
             (0..8).for_each(|number| fixture.write(&format!("{prefix}{number}"), ""));
-            fixture.texts(connection);
+            fixture.take_texts(connection);
         };
         send(0, "a");
         send(1, "b");
         fixture.queue.finish(0);
         fixture.write("a0", "");
 
-        assert!(!fixture.queue.reserve(0, ALL));
+        assert!(!fixture.queue.reserve(0, ALL_CLASSES));
         fixture.queue.finish(1);
         fixture.queue.connections[1] = Activity::Busy;
-        assert!(fixture.queue.reserve(0, ALL));
+        assert!(fixture.queue.reserve(0, ALL_CLASSES));
     }
 
     #[test]
-    fn writes_of_one_lock_keep_their_order_across_connections() {
+    fn writes_to_one_lock_stay_ordered_across_connections() {
         let mut fixture = Fixture::default();
         for (lock, text) in [("b", "b1"), ("b", "b2"), ("a", "a1"), ("b", "b3")] {
             fixture.write(lock, text);
         }
 
-        assert_eq!(fixture.texts(0), ["a1", "b1"]);
-        assert!(fixture.texts(1).is_empty());
+        assert_eq!(fixture.take_texts(0), ["a1", "b1"]);
+        assert!(fixture.take_texts(1).is_empty());
         fixture.queue.finish(0);
-        assert_eq!(fixture.texts(1), ["b2"]);
+        assert_eq!(fixture.take_texts(1), ["b2"]);
     }
 
     #[test]
-    fn an_abandoned_statement_is_not_sent() {
+    fn abandoned_statement_is_not_sent() {
         let mut fixture = Fixture::default();
         fixture.write("a", "abandoned");
         fixture.write("b", "awaited");
 
         fixture.callers.remove(0);
 
-        assert_eq!(fixture.texts(0), ["awaited"]);
+        assert_eq!(fixture.take_texts(0), ["awaited"]);
     }
 
     #[test]
-    fn a_large_record_is_sent_alone() {
+    fn large_record_is_sent_alone() {
         let mut fixture = Fixture::default();
         fixture.write("a", &"x".repeat(MAX_BATCH_BYTES + 1));
         fixture.write("b", "small");
 
-        assert_eq!(fixture.texts(0).len(), 1);
-        assert_eq!(fixture.texts(1), ["small"]);
+        assert_eq!(fixture.take_texts(0).len(), 1);
+        assert_eq!(fixture.take_texts(1), ["small"]);
     }
 
     #[test]
@@ -414,11 +414,11 @@ mod tests {
         let (first, second) = (fixture.pending("a", ""), fixture.pending("b", ""));
         fixture.write("c", "");
 
-        assert!(fixture.queue.push_separate(first).is_none());
-        let second = fixture.queue.push_separate(second).unwrap();
-        assert_eq!(fixture.queue.take_batch(1, Role { may_wait: true, ..ALL }).len(), 1);
-        let second = fixture.queue.push_separate(second).unwrap();
+        assert!(fixture.queue.push_solo(first).is_none());
+        let second = fixture.queue.push_solo(second).unwrap();
+        assert_eq!(fixture.queue.take_batch(1, Role { may_wait: true, ..ALL_CLASSES }).len(), 1);
+        let second = fixture.queue.push_solo(second).unwrap();
         fixture.queue.finish(1);
-        assert!(fixture.queue.push_separate(second).is_none());
+        assert!(fixture.queue.push_solo(second).is_none());
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct Statement {
     pub(crate) valid_for: Duration,
     pub(crate) text: String,
     /// The queue entry that a create appends if the lock is not free.
-    pub(crate) place: String,
+    pub(crate) entry: String,
     pub(crate) notifications: Vec<Notification>,
 }
 
@@ -34,9 +34,9 @@ impl Statement {
         Statement { kind: StatementKind::Load, ..Statement::swap(name, Change::new(0, "")) }
     }
 
-    pub(crate) fn create(name: &ResourceName, text: &str, place: &str) -> Statement {
-        let (kind, place) = (StatementKind::Create, place.to_owned());
-        Statement { kind, place, ..Statement::swap(name, Change::new(0, text)) }
+    pub(crate) fn create(name: &ResourceName, text: &str, entry: &str) -> Statement {
+        let (kind, entry) = (StatementKind::Create, entry.to_owned());
+        Statement { kind, entry, ..Statement::swap(name, Change::new(0, text)) }
     }
 
     pub(crate) fn swap(name: &ResourceName, change: Change<'_>) -> Statement {
@@ -47,7 +47,7 @@ impl Statement {
             time_base: change.time_base,
             valid_for: change.valid_for,
             text: change.text.to_owned(),
-            place: String::new(),
+            entry: String::new(),
             notifications: change.notifications.to_vec(),
         }
     }
@@ -66,6 +66,6 @@ impl Statement {
 
     /// The number of bytes that count against the size limit of a batch.
     pub(super) fn size(&self) -> usize {
-        self.name.as_str().len() + self.text.len() + self.place.len()
+        self.name.as_str().len() + self.text.len() + self.entry.len()
     }
 }

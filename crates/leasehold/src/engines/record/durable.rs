@@ -22,16 +22,18 @@ pub(super) async fn confirm<S: RecordStore>(
         Reply::Renew(Ok(RenewReply::Renewed(renewed))) => (&mut renewed.bound, None),
         _ => return reply,
     };
-    let proven = store.load_durable(request).await.and_then(|stored| {
-        let left = lease_left(&stored, request.claim, token);
-        left.and_then(|left| proven_lease(*bound, left)).ok_or_else(lost_before_durable)
+    let confirmed = store.load_durable(request).await.and_then(|stored| {
+        let remaining = lease_left(&stored, request.claim, token);
+        remaining
+            .and_then(|remaining| confirmed_lease(*bound, remaining))
+            .ok_or_else(lost_before_durable)
     });
-    let waits = matches!(request.operation, Operation::Claim(options) if options.wait);
-    *bound = match proven {
-        Ok(proven) => proven,
+    let is_waiting = matches!(request.operation, Operation::Claim(options) if options.wait);
+    *bound = match confirmed {
+        Ok(confirmed) => confirmed,
         // A waiting claim releases a grant without a lease, and starts again as a new claim. That
         // one is held back while the replicas lag, and reports the error.
-        Err(error) if waits && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
+        Err(error) if is_waiting && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
         Err(error) => return request.refuse(error.on(S::NAME).maybe_done()),
     };
     reply
@@ -53,13 +55,13 @@ fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<D
 }
 
 /// Returns the durable part of a lease, of which the durable record shows `remaining`.
-fn proven_lease(granted: LeaseSpan, left: Duration) -> Option<LeaseSpan> {
+fn confirmed_lease(granted: LeaseSpan, remaining: Duration) -> Option<LeaseSpan> {
     match granted {
         // The record was read after the request was sent, so it is safe to count `remaining` from
         // the send. A request times out within a third of the TTL, so if much less than the TTL
         // remains, the record shows an earlier lease.
-        LeaseSpan::FromSend(span) => {
-            (left >= span / 2).then(|| LeaseSpan::FromSend(span.min(left)))
+        LeaseSpan::FromSend(ttl) => {
+            (remaining >= ttl / 2).then(|| LeaseSpan::FromSend(ttl.min(remaining)))
         }
         // The token identifies a grant from the queue, and its lease is never shortened.
         from_queue => Some(from_queue),

@@ -8,10 +8,10 @@ use leasehold_core::ResourceName;
 use std::sync::Arc;
 
 /// See [`Engine::watch`](crate::engine::Engine::watch).
-pub(super) fn holders<S: RecordStore>(
+pub(super) fn watch_holders<S: RecordStore>(
     shared: Arc<Shared<S>>,
     name: ResourceName,
-    seen: Inspection,
+    previous: Inspection,
 ) -> Answer<Inspection> {
     Box::pin(async move {
         let locks = &shared.locks;
@@ -20,7 +20,7 @@ pub(super) fn holders<S: RecordStore>(
             let stored = locks.store.load(&name).await?;
             Ok((change, locks.inspect(name.clone(), &stored)?))
         };
-        let changed = wait_for_change(&locks.world, &seen, subscribe_and_read).await;
+        let changed = wait_for_change(&locks.runtime, &previous, subscribe_and_read).await;
         changed.map_err(|error| error.on(S::NAME))
     })
 }

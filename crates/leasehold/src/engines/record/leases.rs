@@ -6,8 +6,8 @@
 //! that have not seen the lease before.
 
 use super::stamps::{self, Stamp};
-use super::store::{Stored, ZERO};
-use super::text::{self, Clients};
+use super::store::{Stored, TIME_ZERO};
+use super::text::{self, ClientLines};
 use crate::world::{Unpoisoned, World};
 use leasehold_core::table::{HoldState, LeaseId, Record};
 use leasehold_core::{ClaimId, Instant, ResourceName};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The leases that one client has seen.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseTracker {
     records: Mutex<HashMap<ResourceName, SeenLeases>>,
 }
 
@@ -47,38 +47,38 @@ pub(crate) struct StoreTimes {
 impl StoreTimes {
     /// True if a lease that ends at `stamp` probably expires soon, and well before `remaining` has
     /// passed. A live holder's lease does not, so contenders need not read the store's clock.
-    pub(crate) fn is_overdue(&self, stamp: Instant, left: Duration) -> bool {
+    pub(crate) fn is_overdue(&self, stamp: Instant, remaining: Duration) -> bool {
         // A waiter polls again within the maximum heartbeat interval.
-        let (soon, much) = (Duration::from_secs(11), Duration::from_secs(3));
+        let (soon, min_gain) = (Duration::from_secs(11), Duration::from_secs(3));
         match stamp.since(self.likely_now) {
-            Duration::ZERO => !left.is_zero(),
-            likely_left => likely_left < soon && likely_left + much < left,
+            Duration::ZERO => !remaining.is_zero(),
+            likely_left => likely_left < soon && likely_left + min_gain < remaining,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keep {
+pub(crate) enum Retention {
     AtLeast(Duration),
     Exactly(Duration),
 }
 
 /// The client's time in whole microseconds, offset so that it exceeds the age of any record.
-pub(crate) fn now(world: &World) -> Instant {
-    ZERO + Duration::from_micros(world.now().as_nanos().div_ceil(1000))
+pub(crate) fn now(runtime: &World) -> Instant {
+    TIME_ZERO + Duration::from_micros(runtime.now().as_nanos().div_ceil(1000))
 }
 
 /// Expired leases are forgotten once this many records are tracked.
-const MANY: usize = 1000;
+const PRUNE_THRESHOLD: usize = 1000;
 
-impl Leases {
+impl LeaseTracker {
     /// Returns a record that was just read, with the lease ends that this client has measured. The
     /// times of `stored` are on this client's clock, and its `time_base` must not precede the
     /// write. A text that cannot be parsed is returned unchanged.
     ///
     /// `shorten` receives the end and the stamp of each lease. It may change the stamp, and returns
     /// the end, or an earlier one that the store guarantees.
-    pub(crate) fn measured(
+    pub(crate) fn measure(
         &self,
         name: &ResourceName,
         stored: Stored,
@@ -90,23 +90,23 @@ impl Leases {
             return stored;
         }
         let mut records = self.records.locked();
-        let before = records.remove(name).unwrap_or_default();
-        let mut seen = leases_of(&mut record, &stored.text);
+        let previous = records.remove(name).unwrap_or_default();
+        let mut seen = collect_leases(&mut record, &stored.text);
         for (id, since, end) in record.leases() {
             let Some(lease) = seen.get_mut(&key(&id)) else { continue };
             *end = shorten(id, *end, &mut lease.stamp);
-            if let Some(known) = before.get(&key(&id)) {
-                *since = (*since).min(known.since);
-                *end = if known.id == id { (*end).min(known.end) } else { *end };
+            if let Some(earlier) = previous.get(&key(&id)) {
+                *since = (*since).min(earlier.since);
+                *end = if earlier.id == id { (*end).min(earlier.end) } else { *end };
             }
             (lease.since, lease.end) = (*since, *end);
         }
-        remember(&mut records, name, seen, stored.now);
-        rewritten(&record, &stored)
+        track(&mut records, name, seen, stored.now);
+        reencode(&record, &stored)
     }
 
     /// Like `measure`, for a store that timestamps writes. `stored.time_base` must be `stored.now`.
-    pub(crate) fn measured_at(
+    pub(crate) fn measure_with_clock(
         &self,
         name: &ResourceName,
         stored: Stored,
@@ -116,30 +116,30 @@ impl Leases {
         // The age only affects how long claims have held and waited: it is added back to the ends.
         let age = times.written.map_or(Duration::ZERO, |written| times.likely_now.since(written));
         let age = Duration::from_millis(age.as_millis().min(1 << 32) as u64);
-        self.measured(name, Stored { time_base: now.before(age), ..stored }, |_, end, stamp| {
+        self.measure(name, Stored { time_base: now.before(age), ..stored }, |_, end, stamp| {
             let end = end + age;
-            let carried = if let Some(Stamp::At(at)) = *stamp { Some(at) } else { None };
-            let fresh = times.written.map(|written| translated(end, now, written));
-            let Some(at) = carried.into_iter().chain(fresh).min() else { return end };
-            *stamp = Some(Stamp::At(at));
-            end.min(translated(at, times.now, now))
+            let carried = if let Some(Stamp::At(expiry)) = *stamp { Some(expiry) } else { None };
+            let fresh = times.written.map(|written| translate(end, now, written));
+            let Some(expiry) = carried.into_iter().chain(fresh).min() else { return end };
+            *stamp = Some(Stamp::At(expiry));
+            end.min(translate(expiry, times.now, now))
         })
     }
 
     /// True if reading the store's clock would probably shorten a lease of the last record seen.
     pub(crate) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
         let is_overdue = |lease: &SeenLease| {
-            let Some(Stamp::At(at)) = lease.stamp else { return false };
+            let Some(Stamp::At(expiry)) = lease.stamp else { return false };
             // The `lock_delay` of an expired lease counts from when it expired.
-            let past = times.likely_now.since(at);
-            times.is_overdue(at, lease.end.since(now))
-                || now.since(lease.end) + Duration::from_secs(2) < past
+            let expired_for = times.likely_now.since(expiry);
+            times.is_overdue(expiry, lease.end.since(now))
+                || now.since(lease.end) + Duration::from_secs(2) < expired_for
         };
         self.records.locked().get(name).is_some_and(|seen| seen.values().any(is_overdue))
     }
 
     /// Returns a measured record with the probable ends of its leases. For display only.
-    pub(crate) fn likely(
+    pub(crate) fn with_likely_ends(
         &self,
         name: &ResourceName,
         stored: &Stored,
@@ -148,19 +148,19 @@ impl Leases {
         let (mut record, records) = (text::read(stored).ok()?, self.records.locked());
         let seen = records.get(name)?;
         for (id, _, end) in record.leases() {
-            if let Some(Stamp::At(at)) = find(seen, &id).and_then(|lease| lease.stamp) {
-                *end = (*end).min(translated(at, times.likely_now, stored.now));
+            if let Some(Stamp::At(expiry)) = find(seen, &id).and_then(|lease| lease.stamp) {
+                *end = (*end).min(translate(expiry, times.likely_now, stored.now));
             }
         }
-        Some(rewritten(&record, stored))
+        Some(reencode(&record, stored))
     }
 
     /// Adds the stamps of its unchanged leases to the text of a record that is about to be written.
-    pub(crate) fn stamped(&self, name: &ResourceName, text: &str) -> String {
+    pub(crate) fn add_stamps(&self, name: &ResourceName, text: &str) -> String {
         let (mut stamped, records) = (text.to_owned(), self.records.locked());
         let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
-        for (id, ..) in Record::read(text, ZERO, 1).unwrap_or_default().leases() {
+        for (id, ..) in Record::read(text, TIME_ZERO, 1).unwrap_or_default().leases() {
             if let Some(stamp) = find(seen, &id).and_then(|lease| lease.stamp) {
                 stamps::write(&mut stamped, id, stamp);
             }
@@ -169,26 +169,31 @@ impl Leases {
     }
 
     /// Returns the other clients' holds that have no stamp in the last record seen.
-    pub(crate) fn unstamped_holds(&self, name: &ResourceName, own: u64) -> Vec<LeaseId> {
+    pub(crate) fn unstamped_holds(&self, name: &ResourceName, own_client: u64) -> Vec<LeaseId> {
         let records = self.records.locked();
         let leases = records.get(name).into_iter().flat_map(|seen| seen.values());
         let unstamped = leases.filter(|lease| lease.stamp.is_none()).map(|lease| lease.id);
-        unstamped.filter(|id| id.token.is_some() && id.claim.client() != own).collect()
+        unstamped.filter(|id| id.token.is_some() && id.claim.client() != own_client).collect()
     }
 
     pub(crate) fn has_seen(&self, name: &ResourceName) -> bool {
         self.records.locked().contains_key(name)
     }
 
-    pub(crate) fn knows(&self, name: &ResourceName, id: &LeaseId) -> bool {
+    pub(crate) fn has_measured(&self, name: &ResourceName, id: &LeaseId) -> bool {
         self.records.locked().get(name).is_some_and(|seen| find(seen, id).is_some())
     }
 
     /// Records a write by this client, whose times count from `base`.
-    pub(crate) fn wrote(&self, name: &ResourceName, text: &str, (write, base): (u64, Instant)) {
-        match Record::read(text, base, write) {
+    pub(crate) fn on_write(
+        &self,
+        name: &ResourceName,
+        text: &str,
+        (version, base): (u64, Instant),
+    ) {
+        match Record::read(text, base, version) {
             Ok(mut record) if !record.is_idle() => {
-                remember(&mut self.records.locked(), name, leases_of(&mut record, text), base)
+                track(&mut self.records.locked(), name, collect_leases(&mut record, text), base)
             }
             _ => self.forget(name),
         }
@@ -201,21 +206,21 @@ impl Leases {
 
     /// How long the store must keep a record that is about to be written. `None` if no holder got a
     /// new lease, in which case the previous retention still applies.
-    pub(crate) fn kept_for(&self, name: &ResourceName, text: &str) -> Option<Keep> {
-        let mut record = Record::read(text, ZERO, 1).ok()?;
-        let view = record.view(ZERO);
-        let span = view.holders.iter().map(|holder| holder.left).max()?;
+    pub(crate) fn retention(&self, name: &ResourceName, text: &str) -> Option<Retention> {
+        let mut record = Record::read(text, TIME_ZERO, 1).ok()?;
+        let view = record.view(TIME_ZERO);
+        let duration = view.holders.iter().map(|holder| holder.left).max()?;
         if view.holders.iter().all(|holder| holder.standing == HoldState::Cooldown) {
             // A non-blocking acquire succeeds only once the record is gone. Waiters keep their
             // order only while it exists.
             return Some(if view.waiters.is_empty() {
-                Keep::Exactly(span)
+                Retention::Exactly(duration)
             } else {
-                Keep::AtLeast(span)
+                Retention::AtLeast(duration)
             });
         }
-        record.leases().find(|(id, ..)| id.token.is_some() && !self.knows(name, id))?;
-        Some(Keep::AtLeast(span))
+        record.leases().find(|(id, ..)| id.token.is_some() && !self.has_measured(name, id))?;
+        Some(Retention::AtLeast(duration))
     }
 }
 
@@ -228,7 +233,7 @@ fn find<'a>(seen: &'a SeenLeases, id: &LeaseId) -> Option<&'a SeenLease> {
 }
 
 /// Returns the leases of a record, each with the stamp in `text` that matches its id exactly.
-fn leases_of(record: &mut Record, text: &str) -> SeenLeases {
+fn collect_leases(record: &mut Record, text: &str) -> SeenLeases {
     let lease = |id, since, end| (key(&id), SeenLease { id, since, end, stamp: None });
     let mut seen: SeenLeases =
         record.leases().map(|(id, since, end)| lease(id, *since, *end)).collect();
@@ -241,22 +246,22 @@ fn leases_of(record: &mut Record, text: &str) -> SeenLeases {
 }
 
 /// Converts an instant to another clock, which shows `to` when the first clock shows `from`.
-fn translated(instant: Instant, from: Instant, to: Instant) -> Instant {
+fn translate(instant: Instant, from: Instant, to: Instant) -> Instant {
     (to + instant.since(from)).before(from.since(instant))
 }
 
-fn rewritten(record: &Record, stored: &Stored) -> Stored {
-    let text = text::write(record, stored.now, &Clients::of(&stored.text, ""));
+fn reencode(record: &Record, stored: &Stored) -> Stored {
+    let text = text::write(record, stored.now, &ClientLines::new(&stored.text, ""));
     Stored { time_base: stored.now, text, ..*stored }
 }
 
-fn remember(
+fn track(
     records: &mut HashMap<ResourceName, SeenLeases>,
     name: &ResourceName,
     seen: SeenLeases,
     now: Instant,
 ) {
-    if records.len() >= MANY && records.len().is_power_of_two() {
+    if records.len() >= PRUNE_THRESHOLD && records.len().is_power_of_two() {
         records.retain(|_, seen| seen.values().any(|lease| now < lease.end));
     }
     records.insert(name.clone(), seen);
@@ -274,15 +279,15 @@ mod tests {
 
     const CLIENTS: usize = 4;
     /// This client runs an earlier version, which drops the stamps.
-    const EARLIER_VERSION: usize = 3;
+    const OLD_CLIENT: usize = 3;
     const TTL: u64 = 100;
-    const PLACE_LIFE: u64 = 75;
+    const ENTRY_TTL: u64 = 75;
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
     /// Each client's clock has a different offset.
     #[derive(Default)]
     struct Client {
-        leases: Leases,
+        leases: LeaseTracker,
         claim: u64,
         /// When each request of the claim was sent.
         sent: Vec<u64>,
@@ -290,25 +295,25 @@ mod tests {
         holds_until: u64,
     }
 
-    fn stored(text: &str, write: u64, now: Instant) -> Stored {
+    fn make_stored(text: &str, write: u64, now: Instant) -> Stored {
         let (version, token_base, text) = (write, write, text.to_owned());
         Stored { version, token_base, time_base: now, now, text, blocker: None }
     }
 
     /// One record, and the clients that use it. Times are milliseconds.
     #[derive(Default)]
-    struct Game {
+    struct Model {
         now: u64,
         text: String,
-        write: u64,
+        version: u64,
         written: u64,
         /// True if the store timestamps its writes.
         has_clock: bool,
-        silent: bool,
+        drops_replies: bool,
         clients: [Client; CLIENTS],
     }
 
-    impl Game {
+    impl Model {
         fn name() -> ResourceName {
             ResourceName::new("a").unwrap()
         }
@@ -325,29 +330,29 @@ mod tests {
         ) -> R {
             let now = Instant::from_nanos((self.now + client as u64 * 1_000_000) * 1_000_000);
             let leases = &self.clients[client].leases;
-            let (name, found) = (Game::name(), stored(&self.text, self.write, now));
+            let (name, current) = (Model::name(), make_stored(&self.text, self.version, now));
             // The store truncates its timestamps to 10 ms.
             let stamp = |ms: u64| Instant::from_nanos((ms + 5_000) / 10 * 10_000_000);
             let (written, store_now) = (Some(stamp(self.written + 10)), stamp(self.now));
             let times = StoreTimes { written, now: store_now, likely_now: store_now + MS(45_000) };
-            let found = match self.has_clock {
-                true => leases.measured_at(&name, found, times),
-                false => leases.measured(&name, found, |_, end, _| end),
+            let current = match self.has_clock {
+                true => leases.measure_with_clock(&name, current, times),
+                false => leases.measure(&name, current, |_, end, _| end),
             };
-            let before = text::read(&found).unwrap();
+            let before = text::read(&current).unwrap();
             let mut record = before.clone();
             let Outcome { reply, grants, .. } =
                 rule(&mut record, now, &mut Tokens::of_next_write());
             self.now += delay;
             if record != before {
-                self.write += 16;
-                self.text = text::write(&record, now, &Clients::of("", ""));
+                self.version += 16;
+                self.text = text::write(&record, now, &ClientLines::new("", ""));
                 self.written = self.now;
-                if client != EARLIER_VERSION {
-                    self.text = leases.stamped(&name, &self.text);
+                if client != OLD_CLIENT {
+                    self.text = leases.add_stamps(&name, &self.text);
                 }
-                if !self.silent {
-                    leases.wrote(&Game::name(), &self.text, (self.write, now));
+                if !self.drops_replies {
+                    leases.on_write(&Model::name(), &self.text, (self.version, now));
                 }
                 grants.into_iter().for_each(|grant| self.notify(grant));
             }
@@ -359,7 +364,7 @@ mod tests {
             let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else { panic!("{grant:?}") };
             if grant.claim == self.claim(client) {
                 self.clients[client].holds_until =
-                    self.clients[client].sent[number as usize] + PLACE_LIFE;
+                    self.clients[client].sent[number as usize] + ENTRY_TTL;
             }
         }
 
@@ -369,7 +374,7 @@ mod tests {
             let terms = LeaseTerms {
                 ttl: MS(TTL),
                 lock_delay: MS(0),
-                place_life: MS(PLACE_LIFE),
+                place_life: MS(ENTRY_TTL),
                 place_margin: MS(25),
             };
             let granted = if self.clients[client].holds_until > sent {
@@ -385,19 +390,20 @@ mod tests {
             } else {
                 self.clients[client].sent.push(sent);
                 let no = ReqNo(self.clients[client].sent.len() as u32 - 1);
-                let ask = ClaimOptions { no, first: false, wait: true, spare: 0 };
-                let wish = ClaimRequest { claim, want, terms, ask };
-                let reply = self
-                    .apply((client, delay), |record, now, tokens| record.claim(now, &wish, tokens));
+                let options = ClaimOptions { no, first: false, wait: true, spare: 0 };
+                let request = ClaimRequest { claim, want, terms, ask: options };
+                let reply = self.apply((client, delay), |record, now, tokens| {
+                    record.claim(now, &request, tokens)
+                });
                 matches!(reply, ClaimReply::Granted(_))
             };
-            if granted && !self.silent {
+            if granted && !self.drops_replies {
                 self.clients[client].holds_until = sent + TTL;
             }
         }
 
         /// Ends the claim, with a release or silently.
-        fn end(&mut self, client: usize, releases: bool) {
+        fn end_claim(&mut self, client: usize, releases: bool) {
             let claim = self.claim(client);
             let Client { claim: number, sent, holds_until, .. } = &mut self.clients[client];
             (*number, *holds_until) = (*number + 1, 0);
@@ -415,49 +421,49 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
-        fn no_lease_ends_for_any_client_while_its_holder_counts_on_it(
+        fn no_client_expires_lease_before_its_holder_does(
             steps in prop::collection::vec((0..CLIENTS, 0..20u64, 0..12u8, 0..40u64), 1..80),
             has_clock: bool,
         ) {
-            let mut game = Game { has_clock, ..Game::default() };
+            let mut model = Model { has_clock, ..Model::default() };
             for (client, delay, action, pause) in steps {
-                game.silent = action == 2;
+                model.drops_replies = action == 2;
                 match action {
-                    0 => game.end(client, true),
-                    1 => game.end(client, false),
-                    _ => game.request(client, delay),
+                    0 => model.end_claim(client, true),
+                    1 => model.end_claim(client, false),
+                    _ => model.request(client, delay),
                 }
-                let holders = game.clients.iter().filter(|client| client.holds_until > game.now).count();
+                let holders = model.clients.iter().filter(|client| client.holds_until > model.now).count();
                 prop_assert!(holders <= 1, "{holders} holders at once");
-                game.now += pause;
+                model.now += pause;
             }
         }
     }
 
     #[test]
-    fn a_dead_holders_lease_ends_one_ttl_after_it_was_first_seen_though_others_write() {
-        let mut game = Game::default();
-        game.request(0, 0);
-        game.now += 90;
-        let first_seen = game.now;
-        while game.now < first_seen + TTL {
-            game.request(1, 0);
-            game.request(2, 0);
-            assert_eq!(game.clients[1].holds_until, 0);
-            game.now += 20;
+    fn dead_lease_expires_after_one_ttl_despite_other_writes() {
+        let mut model = Model::default();
+        model.request(0, 0);
+        model.now += 90;
+        let first_seen = model.now;
+        while model.now < first_seen + TTL {
+            model.request(1, 0);
+            model.request(2, 0);
+            assert_eq!(model.clients[1].holds_until, 0);
+            model.now += 20;
         }
-        game.request(1, 0);
-        assert!(game.clients[1].holds_until > game.now);
+        model.request(1, 0);
+        assert!(model.clients[1].holds_until > model.now);
     }
 
     #[test]
-    fn leases_that_have_ended_are_forgotten() {
-        let (mut game, leases) = (Game::default(), Leases::default());
-        game.request(0, 0);
+    fn expired_leases_are_forgotten() {
+        let (mut model, leases) = (Model::default(), LeaseTracker::default());
+        model.request(0, 0);
         for number in 0..10_000 {
             let name = ResourceName::new(&format!("{number}")).unwrap();
             let now = Instant::from_nanos(number * 1_000_000);
-            leases.measured(&name, stored(&game.text, 16, now), |_, end, _| end);
+            leases.measure(&name, make_stored(&model.text, 16, now), |_, end, _| end);
         }
         assert!(leases.records.locked().len() < 2100, "{}", leases.records.locked().len());
     }

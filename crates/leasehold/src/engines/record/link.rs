@@ -15,20 +15,20 @@ use tokio::sync::{Notify, watch};
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The minimum and maximum delay between two connection attempts.
-const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
 /// The maximum delay between two attempts of a client that holds a lock.
-const PAUSE_OF_HOLDER: Duration = Duration::from_millis(100);
+const MAX_HOLDER_DELAY: Duration = Duration::from_millis(100);
 
 /// Drives a connection's I/O. It completes when the connection ends, and closes it when dropped.
-pub(crate) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type IoTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Awaits a request while `io_task` drives its connection. `None` if the connection ends first.
-pub(crate) async fn driven<T>(
+pub(crate) async fn drive<T>(
     request: impl Future<Output = T>,
-    work: impl Future + Unpin,
+    io_task: impl Future + Unpin,
 ) -> Option<T> {
-    match select(pin!(request), work).await {
+    match select(pin!(request), io_task).await {
         Either::Left((output, _)) => Some(output),
         Either::Right(_) => None,
     }
@@ -39,10 +39,12 @@ pub(crate) trait Opener: Send + Sync + 'static {
     type Session: Send + Sync + 'static;
 
     /// Opens a connection. An error leaves nothing behind.
-    fn open(self: &Arc<Self>) -> impl Future<Output = Result<(Self::Session, Work), Error>> + Send;
+    fn open(
+        self: &Arc<Self>,
+    ) -> impl Future<Output = Result<(Self::Session, IoTask), Error>> + Send;
 
     /// The store's address, for messages.
-    fn place(&self) -> String;
+    fn endpoint(&self) -> String;
 }
 
 /// A connection to a store. Dropping it closes the connection.
@@ -54,8 +56,8 @@ pub(crate) struct Link<S> {
 
 #[derive(Debug, Default)]
 struct Signals {
-    suspected: Notify,
-    closed: Notify,
+    reconnect: Notify,
+    close: Notify,
 }
 
 #[derive(Debug)]
@@ -70,19 +72,19 @@ impl<S: Send + Sync + 'static> Link<S> {
     /// Starts to connect. `claims` is notified after each reconnect.
     pub(crate) fn new(
         opener: Arc<impl Opener<Session = S>>,
-        world: &World,
+        runtime: &World,
         claims: Claims,
     ) -> Link<S> {
         let (sender, state) = watch::channel(State::Opening);
         let signals = Arc::new(Signals::default());
-        let keeper = Keeper {
+        let reconnector = Reconnector {
             opener,
-            world: world.clone(),
+            runtime: runtime.clone(),
             claims,
             state: sender,
             signals: Arc::clone(&signals),
         };
-        world.spawn(keeper.run());
+        runtime.spawn(reconnector.run());
         Link { state, signals }
     }
 
@@ -101,7 +103,7 @@ impl<S: Send + Sync + 'static> Link<S> {
 
     /// Closes the connection of `old`, and returns the next session.
     pub(crate) async fn replace(&self, old: &Arc<S>) -> Result<Arc<S>, Error> {
-        self.suspect();
+        self.reconnect();
         self.session_unless(|session| Arc::ptr_eq(session, old)).await
     }
 
@@ -114,24 +116,24 @@ impl<S: Send + Sync + 'static> Link<S> {
         match self.state.clone().wait_for(is_settled).await.as_deref() {
             Ok(State::Up(session)) => Ok(Arc::clone(session)),
             Ok(State::Down(error)) => Err(error.clone()),
-            Ok(State::Opening) | Err(_) => Err(closed()),
+            Ok(State::Opening) | Err(_) => Err(closed_error()),
         }
     }
 
     /// Closes the connection and opens a new one, as after a request has timed out.
-    pub(crate) fn suspect(&self) {
-        self.signals.suspected.notify_waiters();
+    pub(crate) fn reconnect(&self) {
+        self.signals.reconnect.notify_waiters();
     }
 
     /// Closes the connection permanently.
     pub(crate) fn close(&self) {
-        self.signals.closed.notify_one();
+        self.signals.close.notify_one();
     }
 }
 
 impl<S> Drop for Link<S> {
     fn drop(&mut self) {
-        self.signals.closed.notify_one();
+        self.signals.close.notify_one();
     }
 }
 
@@ -142,22 +144,23 @@ pub(super) const MAX_CONNECTIONS: usize = 3;
 pub(super) struct Links<O: Opener> {
     openers: [Arc<O>; MAX_CONNECTIONS],
     links: [OnceLock<Link<O::Session>>; MAX_CONNECTIONS],
-    world: World,
+    runtime: World,
     claims: Claims,
 }
 
 impl<O: Opener> Links<O> {
     pub(super) fn new(
         openers: [Arc<O>; MAX_CONNECTIONS],
-        world: &World,
+        runtime: &World,
         claims: &Claims,
     ) -> Links<O> {
-        let (world, claims) = (world.clone(), claims.clone());
-        Links { openers, links: Default::default(), world, claims }
+        let (runtime, claims) = (runtime.clone(), claims.clone());
+        Links { openers, links: Default::default(), runtime, claims }
     }
 
-    pub(super) fn at(&self, index: usize) -> &Link<O::Session> {
-        let open = || Link::new(Arc::clone(&self.openers[index]), &self.world, self.claims.clone());
+    pub(super) fn get_or_open(&self, index: usize) -> &Link<O::Session> {
+        let open =
+            || Link::new(Arc::clone(&self.openers[index]), &self.runtime, self.claims.clone());
         self.links[index].get_or_init(open)
     }
 
@@ -170,71 +173,77 @@ impl<O: Opener> Links<O> {
     }
 }
 
-fn closed() -> Error {
+fn closed_error() -> Error {
     Error::unavailable("the connection was closed")
 }
 
-struct Keeper<O: Opener> {
+struct Reconnector<O: Opener> {
     opener: Arc<O>,
-    world: World,
+    runtime: World,
     claims: Claims,
     state: watch::Sender<State<O::Session>>,
     signals: Arc<Signals>,
 }
 
-impl<O: Opener> Keeper<O> {
+impl<O: Opener> Reconnector<O> {
     async fn run(self) {
         // Dropping the I/O task closes the connection.
-        select(pin!(self.keep()), pin!(self.signals.closed.notified())).await;
-        self.state.send_replace(State::Down(closed()));
+        select(pin!(self.reconnect_loop()), pin!(self.signals.close.notified())).await;
+        self.state.send_replace(State::Down(closed_error()));
     }
 
-    async fn keep(&self) {
-        let (mut pause, mut first) = (PAUSES[0], true);
+    async fn reconnect_loop(&self) {
+        let (mut delay, mut is_first) = (RETRY_DELAYS[0], true);
         loop {
             let opened =
-                dial::with_stall_timeout(&self.world, STEP_TIMEOUT, self.opener.open()).await;
+                dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
             let has_timed_out = opened.is_none();
-            let silent = || dial::no_connection(&self.opener.place(), io::ErrorKind::TimedOut);
-            match opened.unwrap_or_else(|| Err(silent())) {
-                Ok((session, work)) => {
+            let timed_out =
+                || dial::no_connection(&self.opener.endpoint(), io::ErrorKind::TimedOut);
+            match opened.unwrap_or_else(|| Err(timed_out())) {
+                Ok((session, io_task)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
                     // The requests pending on the old connection failed when it ended, long before
                     // this one was open.
-                    if !first {
-                        self.claims.reconnected();
+                    if !is_first {
+                        self.claims.on_reconnect();
                     }
-                    (pause, first) = (PAUSES[0], false);
-                    let opened = self.world.now();
-                    self.serve(work).await;
+                    (delay, is_first) = (RETRY_DELAYS[0], false);
+                    let opened_at = self.runtime.now();
+                    self.serve(io_task).await;
                     self.state.send_replace(State::Opening);
-                    let lasted = self.world.now().since(opened);
+                    let uptime = self.runtime.now().since(opened_at);
                     // Servers limit connections, so after an outage, lock holders reconnect first.
-                    if lasted > PAUSES[1] && !self.claims.hold_any() {
-                        self.pause(PAUSE_OF_HOLDER * 2).await;
+                    if uptime > RETRY_DELAYS[1] && !self.claims.holds_any_lock() {
+                        self.sleep_jittered(MAX_HOLDER_DELAY * 2).await;
                     }
                 }
                 Err(error) => {
                     self.state.send_replace(State::Down(error));
-                    first = false;
-                    let is_holder = self.claims.hold_any();
-                    let longest = if is_holder { PAUSE_OF_HOLDER } else { PAUSES[1] };
+                    is_first = false;
+                    let is_holder = self.claims.holds_any_lock();
+                    let max_delay = if is_holder { MAX_HOLDER_DELAY } else { RETRY_DELAYS[1] };
                     // After a timeout, a pause would only prolong the outage.
-                    self.pause(if has_timed_out { PAUSES[0] } else { pause.min(longest) }).await;
-                    pause = (pause * 2).min(PAUSES[1]);
+                    self.sleep_jittered(if has_timed_out {
+                        RETRY_DELAYS[0]
+                    } else {
+                        delay.min(max_delay)
+                    })
+                    .await;
+                    delay = (delay * 2).min(RETRY_DELAYS[1]);
                 }
             }
         }
     }
 
     /// Sleeps for 50 to 100 % of `duration`, so that clients do not all reconnect at once.
-    async fn pause(&self, span: Duration) {
-        let part = 0.5 + (self.world.random() % 100) as f64 / 200.0;
-        self.world.sleep(span.mul_f64(part)).await;
+    async fn sleep_jittered(&self, duration: Duration) {
+        let factor = 0.5 + (self.runtime.random() % 100) as f64 / 200.0;
+        self.runtime.sleep(duration.mul_f64(factor)).await;
     }
 
     /// Runs until the connection ends, or a reconnect is requested.
-    async fn serve(&self, work: Work) {
-        select(work, pin!(self.signals.suspected.notified())).await;
+    async fn serve(&self, io_task: IoTask) {
+        select(io_task, pin!(self.signals.reconnect.notified())).await;
     }
 }

@@ -6,20 +6,20 @@
 
 mod access;
 pub(super) mod admission;
-mod alone;
 mod apply;
 pub(super) mod batch;
 mod batch_queue;
 pub(super) mod batch_statement;
+mod cached_record;
 pub(crate) mod durable;
 mod follow;
-mod known;
 pub(super) mod leases;
 pub(super) mod link;
 mod locks;
+pub(super) mod name_encoding;
 mod open_locks;
+mod poller;
 pub(super) mod servers;
-pub(super) mod spelling;
 pub(super) mod stamps;
 pub(super) mod statements;
 pub(super) mod store;
@@ -27,7 +27,7 @@ pub(super) mod store;
 pub(super) mod store_clock;
 mod sweep;
 pub(super) mod text;
-mod watch;
+mod uncontended;
 
 use crate::engine::{
     Answer, Capabilities, ClaimInfo, Context, Engine, Inspection, Operation, Reach, Reply, Request,
@@ -40,15 +40,15 @@ use leasehold_core::{
     ClaimId, ClaimReply, Durability, Instant, RenewReply, RequestError, ResourceName,
 };
 use locks::Locks;
+use poller::Poller;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{Claims, RecordStore};
-use sweep::Sweep;
+use sweep::Sweeper;
 use tokio::sync::Notify;
-use watch::Watch;
 
 /// One client's engine for a [`RecordStore`].
 pub(crate) struct RecordEngine<S: RecordStore> {
@@ -60,68 +60,69 @@ struct Shared<S> {
     queues: Mutex<Queues>,
     /// Wakes [`Engine::close`] when the last request has completed.
     idle: Notify,
-    sweep: Sweep,
-    watch: Watch,
+    sweeper: Sweeper,
+    poller: Poller,
     /// True while a probe checks whether the connection still responds.
-    testing: AtomicBool,
+    is_probing: AtomicBool,
 }
 
 /// How long the store may take to respond to a probe, or to the cleanup on close.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of requests for one lock that are sent together.
-const MOST_TOGETHER: usize = 64;
+const MAX_COALESCED: usize = 64;
 
 /// Pending requests by lock name, in submission order. A name is present while a task serves it.
 #[derive(Default)]
 struct Queues {
-    open: HashMap<ResourceName, Vec<Request>>,
+    by_name: HashMap<ResourceName, Vec<Request>>,
     closing: bool,
 }
 
 impl<S: RecordStore> RecordEngine<S> {
     /// Starts an engine on `store`, which must deliver its notifications to `claims`.
     pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
-        let about = text::client_line(context.client, &context.about);
+        let client_line = text::client_line(context.client, &context.about);
         let locks = Locks {
             store,
-            world: context.world.clone(),
+            runtime: context.world.clone(),
             claims,
-            about,
-            round_trip: Default::default(),
+            client_line,
+            rtt: Default::default(),
         };
-        let (queues, idle, sweep, watch) =
-            (Mutex::default(), Notify::new(), Sweep::default(), Watch::default());
-        let shared = Shared { locks, queues, idle, sweep, watch, testing: Default::default() };
+        let (queues, idle, sweeper, poller) =
+            (Mutex::default(), Notify::new(), Sweeper::default(), Poller::default());
+        let shared =
+            Shared { locks, queues, idle, sweeper, poller, is_probing: Default::default() };
         Arc::new(RecordEngine { shared: Arc::new(shared) })
     }
 
     /// Runs `op` on the driver's thread, where the connections live.
-    fn read<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> Answer<T>
+    fn run<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> Answer<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (world, work) = (self.shared.locks.world.clone(), op(Arc::clone(&self.shared)));
-        let answer = self.shared.locks.world.spawn_with_output(async move {
-            let read =
-                world.until(deadline, work).await.unwrap_or_else(|| Err(Error::unanswered()));
-            read.map_err(|error| error.after_connect().on(S::NAME))
+        let (runtime, future) = (self.shared.locks.runtime.clone(), op(Arc::clone(&self.shared)));
+        let task = self.shared.locks.runtime.spawn_with_output(async move {
+            let result =
+                runtime.until(deadline, future).await.unwrap_or_else(|| Err(Error::unanswered()));
+            result.map_err(|error| error.after_connect().on(S::NAME))
         });
-        Box::pin(async { answer.await.unwrap_or_else(|| Err(closed::<S>())) })
+        Box::pin(async { task.await.unwrap_or_else(|| Err(closed_error::<S>())) })
     }
 }
 
 impl<S: RecordStore> Engine for RecordEngine<S> {
     fn capabilities(&self) -> Capabilities {
         let push = self.shared.locks.store.notifies();
-        let (one_token_order, longest_beat) = (S::ONE_TOKEN_ORDER, S::LONGEST_BEAT);
+        let (one_token_order, max_heartbeat) = (S::ONE_TOKEN_ORDER, S::MAX_HEARTBEAT_INTERVAL);
         let with_queue = Capabilities::with_queue(S::NAME, Reach::Network);
         Capabilities {
             permits: true,
             push,
             one_token_order,
-            longest_beat,
+            longest_beat: max_heartbeat,
             keeps_free_locks: S::KEEPS_FREE_LOCKS,
             ..with_queue
         }
@@ -130,13 +131,13 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     fn send(&self, request: Request) -> Option<Reply> {
         let mut queues = self.shared.queues.locked();
         if queues.closing {
-            return Some(request.refuse(closed::<S>()));
+            return Some(request.refuse(closed_error::<S>()));
         }
         if matches!(request.operation, Operation::Claim(_)) {
-            self.shared.locks.claims.begin(request.claim, &request.resource);
+            self.shared.locks.claims.register(request.claim, &request.resource);
         }
         self.shared.locks.set_renewing(&request, true);
-        if let Some(queue) = queues.open.get_mut(&request.resource) {
+        if let Some(queue) = queues.by_name.get_mut(&request.resource) {
             if let Some(scheduler) = self.shared.locks.store.scheduler()
                 && is_renewal(&request)
             {
@@ -146,31 +147,31 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             return None;
         }
         let name = request.resource.clone();
-        queues.open.insert(name.clone(), vec![request]);
+        queues.by_name.insert(name.clone(), vec![request]);
         drop(queues);
-        self.shared.locks.world.spawn(Arc::clone(&self.shared).work(name));
+        self.shared.locks.runtime.spawn(Arc::clone(&self.shared).process_queue(name));
         None
     }
 
     fn forget(&self, claim: ClaimId) {
-        self.shared.locks.claims.end(claim);
-        self.shared.watch.end(claim);
+        self.shared.locks.claims.remove(claim);
+        self.shared.poller.remove_waiter(claim);
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
-        self.read(deadline, |shared| async move {
+        self.run(deadline, |shared| async move {
             let stored = shared.locks.store.load(&resource).await?;
             shared.locks.inspect(resource, &stored)
         })
     }
 
-    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
-        follow::holders(Arc::clone(&self.shared), resource, seen)
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+        follow::watch_holders(Arc::clone(&self.shared), resource, previous)
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
-        self.read(deadline, |shared| async move {
-            let (mut seen, mut after) = (Vec::new(), String::new());
+        self.run(deadline, |shared| async move {
+            let (mut inspections, mut after) = (Vec::new(), String::new());
             loop {
                 let records = shared.locks.store.list(&after).await?;
                 let Some((last, _)) = records.last() else { break };
@@ -179,12 +180,12 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                     // No Leasehold client writes an invalid name.
                     let Ok(name) = ResourceName::stored(name) else { continue };
                     let lock = shared.locks.inspect(name.clone(), stored);
-                    seen.push(lock.unwrap_or_else(|error| unreadable(name, &error)));
+                    inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
                 }
             }
-            seen.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
-            seen.sort_by(|one, other| one.resource.cmp(&other.resource));
-            Ok(seen)
+            inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
+            inspections.sort_by(|one, other| one.resource.cmp(&other.resource));
+            Ok(inspections)
         })
     }
 
@@ -194,14 +195,14 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         permits: u32,
         deadline: Instant,
     ) -> Answer<Option<u32>> {
-        self.read(
+        self.run(
             deadline,
             move |shared| async move { shared.locks.resize(&resource, permits).await },
         )
     }
 
     fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
-        self.read(deadline, |shared| async move { sweep::discard(&shared.locks, &resource).await })
+        self.run(deadline, |shared| async move { sweep::discard(&shared.locks, &resource).await })
     }
 
     fn transaction_check(&self) -> Option<String> {
@@ -217,16 +218,16 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
-        if !S::DECIDES {
+        if !S::CAN_ARBITRATE_FALLBACK {
             return cannot_arbitrate(S::NAME);
         }
         // The deadline is enforced inside, where a timeout also checks the connection.
-        self.read(Instant::FAR, move |shared| async move {
-            let (world, locks) = (&shared.locks.world, &shared.locks);
-            let answered = world.until(deadline, locks.access(request)).await;
-            answered.unwrap_or_else(|| {
+        self.run(Instant::FAR, move |shared| async move {
+            let (runtime, locks) = (&shared.locks.runtime, &shared.locks);
+            let result = runtime.until(deadline, locks.access(request)).await;
+            result.unwrap_or_else(|| {
                 // No other request may come along to detect a dead connection for a long time.
-                locks.store.suspect(&ResourceName::reserved("access"));
+                locks.store.on_timeout(&ResourceName::reserved("access"));
                 Err(Error::unanswered())
             })
         })
@@ -238,19 +239,21 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         Box::pin(async move {
             loop {
                 let idle = shared.idle.notified();
-                if shared.queues.locked().open.is_empty() {
+                if shared.queues.locked().by_name.is_empty() {
                     break;
                 }
                 idle.await;
             }
-            let world = shared.locks.world.clone();
+            let runtime = shared.locks.runtime.clone();
             // On the driver's thread, where the connections live.
-            let is_closed = world.clone().spawn_with_output(async move {
-                world.until(world.now() + PATIENCE, shared.locks.store.retire()).await;
+            let closing = runtime.clone().spawn_with_output(async move {
+                runtime
+                    .until(runtime.now() + RESPONSE_TIMEOUT, shared.locks.store.clean_up())
+                    .await;
                 shared.locks.store.close();
             });
             // If that thread is gone, so are the connections.
-            is_closed.await;
+            closing.await;
             Ok(())
         })
     }
@@ -259,26 +262,26 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
 impl<S: RecordStore> Shared<S> {
     /// Serves the requests for one name until none is left. Requests that arrive while others are
     /// in flight are sent together.
-    async fn work(self: Arc<Self>, name: ResourceName) {
+    async fn process_queue(self: Arc<Self>, name: ResourceName) {
         let mut requests = Vec::new();
-        while self.fetch(&name, &mut requests) {
+        while self.take_requests(&name, &mut requests) {
             let replies = self.execute(&requests).await;
             for (request, reply) in requests.drain(..replies.len()).zip(replies) {
-                self.answer(request, reply);
+                self.confirm_and_reply(request, reply);
             }
         }
         self.idle.notify_waiters();
-        self.sweep.run(&self.locks, &name).await;
+        self.sweeper.run(&self.locks, &name).await;
     }
 
     /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.
-    fn fetch(&self, name: &ResourceName, requests: &mut Vec<Request>) -> bool {
+    fn take_requests(&self, name: &ResourceName, requests: &mut Vec<Request>) -> bool {
         let mut queues = self.queues.locked();
-        if let Some(queue) = queues.open.get_mut(name) {
+        if let Some(queue) = queues.by_name.get_mut(name) {
             requests.append(queue);
         }
         if requests.is_empty() {
-            queues.open.remove(name);
+            queues.by_name.remove(name);
         }
         if let Some(scheduler) = self.locks.store.scheduler() {
             scheduler.set_renewing(name, requests.iter().any(is_renewal));
@@ -288,33 +291,33 @@ impl<S: RecordStore> Shared<S> {
 
     /// Executes requests for one name. Returns the replies to a non-empty prefix of them.
     async fn execute(self: &Arc<Self>, requests: &[Request]) -> Vec<Reply> {
-        let (world, first) = (&self.locks.world, &requests[0]);
-        let now = world.now();
+        let (runtime, first) = (&self.locks.runtime, &requests[0]);
+        let now = runtime.now();
         if now >= first.deadline {
-            let late = Error::unavailable("the request timed out before it was sent");
-            return vec![first.refuse(late.on(S::NAME))];
+            let expired = Error::unavailable("the request timed out before it was sent");
+            return vec![first.refuse(expired.on(S::NAME))];
         }
-        let in_time = requests.iter().take(MOST_TOGETHER).take_while(|next| now < next.deadline);
+        let in_time = requests.iter().take(MAX_COALESCED).take_while(|next| now < next.deadline);
         let requests = &requests[..in_time.count()];
         let deadline = requests.iter().map(|request| request.deadline).max().unwrap_or(now);
-        match world.until(deadline, self.locks.execute(requests)).await {
+        match runtime.until(deadline, self.locks.execute(requests)).await {
             Some(replies) => replies,
             None => {
-                self.test_connection(first.resource.clone());
-                let unanswered = Error::unanswered().on(S::NAME);
-                requests.iter().map(|request| request.refuse(unanswered.clone())).collect()
+                self.probe_connection(first.resource.clone());
+                let timed_out = Error::unanswered().on(S::NAME);
+                requests.iter().map(|request| request.refuse(timed_out.clone())).collect()
             }
         }
     }
 
     /// Sends a reply, once a grant is as durable as the request requires.
-    fn answer(self: &Arc<Self>, request: Request, reply: Reply) {
+    fn confirm_and_reply(self: &Arc<Self>, request: Request, reply: Reply) {
         self.locks.set_renewing(&request, false);
         if request.durability == Durability::Server || !is_grant(&reply) {
             return self.reply(request, reply);
         }
         let shared = Arc::clone(self);
-        self.locks.world.spawn(async move {
+        self.locks.runtime.spawn(async move {
             let reply = durable::confirm(&shared.locks.store, &request, reply).await;
             shared.reply(request, reply);
         });
@@ -326,25 +329,25 @@ impl<S: RecordStore> Shared<S> {
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
                 // Do not append its next request: on a store that is too slow to reply, no client
                 // would ever compact the record.
-                (open.unanswered, open.requested) = (true, None);
+                (open.lost_reply, open.requested_at) = (true, None);
             }
-            open.holds |= is_grant(&reply);
-            let is_blocked = std::mem::take(&mut open.is_blocked);
+            open.is_granted |= is_grant(&reply);
+            let is_blocked = std::mem::take(&mut open.blocked_by_foreign);
             // The release of a Leasehold mutex notifies its queue. That of another library does not.
             let is_behind_claim =
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(by))) if by.by.is_some());
             is_notified &= !is_blocked || is_behind_claim;
             let is_in_record =
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_))));
-            open.is_queued &= is_blocked || !is_in_record;
+            open.in_foreign_queue &= is_blocked || !is_in_record;
         }
         // Poll for a waiter's grant if no notification will report it.
-        let waits = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
-        if is_notified || !waits {
-            self.watch.end(request.claim);
-        } else if self.watch.begin(request.claim, &request.resource) {
+        let is_waiting = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
+        if is_notified || !is_waiting {
+            self.poller.remove_waiter(request.claim);
+        } else if self.poller.add_waiter(request.claim, &request.resource) {
             let shared = Arc::clone(self);
-            self.locks.world.spawn(async move { shared.watch.run(&shared.locks).await });
+            self.locks.runtime.spawn(async move { shared.poller.run(&shared.locks).await });
         }
         self.locks.claims.events.send(request.reply_event(reply));
     }
@@ -353,25 +356,25 @@ impl<S: RecordStore> Shared<S> {
 impl<S: RecordStore> Shared<S> {
     /// Closes the connection unless it responds soon. One timeout is not enough to close it: other
     /// locks use it too, and the request may only have had too little time.
-    fn test_connection(self: &Arc<Self>, name: ResourceName) {
+    fn probe_connection(self: &Arc<Self>, name: ResourceName) {
         if let Some(scheduler) = self.locks.store.scheduler() {
             return scheduler.check_connections();
         }
         let shared = Arc::clone(self);
-        self.locks.world.spawn(async move {
-            let Shared { locks, testing, .. } = &*shared;
-            if testing.swap(true, Ordering::AcqRel) {
+        self.locks.runtime.spawn(async move {
+            let Shared { locks, is_probing, .. } = &*shared;
+            if is_probing.swap(true, Ordering::AcqRel) {
                 return;
             }
             if locks
-                .world
-                .until(locks.world.now() + PATIENCE, locks.store.load(&name))
+                .runtime
+                .until(locks.runtime.now() + RESPONSE_TIMEOUT, locks.store.load(&name))
                 .await
                 .is_none()
             {
-                locks.store.suspect(&name);
+                locks.store.on_timeout(&name);
             }
-            testing.store(false, Ordering::Release);
+            is_probing.store(false, Ordering::Release);
         });
     }
 }
@@ -400,11 +403,11 @@ fn is_grant(reply: &Reply) -> bool {
 }
 
 /// How `list` shows a record that this version cannot read.
-fn unreadable(name: ResourceName, error: &Error) -> Inspection {
+fn unreadable_lock(name: ResourceName, error: &Error) -> Inspection {
     let holder = ClaimInfo { foreign: Some(error.to_string()), ..ClaimInfo::default() };
     Inspection { holders: vec![holder], ..Inspection::free(name) }
 }
 
-fn closed<S: RecordStore>() -> Error {
+fn closed_error<S: RecordStore>() -> Error {
     Error::unavailable("the connection was closed").on(S::NAME)
 }

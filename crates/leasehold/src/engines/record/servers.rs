@@ -50,20 +50,20 @@ impl Login {
 
 impl Servers {
     /// `port` is the default port. Returns `None` if the URL has a different form.
-    pub(crate) fn read(own: &StoreUrl, port: u16, source: CredentialSource) -> Option<Servers> {
-        let (user, password) = match own.login() {
+    pub(crate) fn from_url(url: &StoreUrl, port: u16, source: CredentialSource) -> Option<Servers> {
+        let (user, password) = match url.login() {
             Some((name, None)) if source.is_set() => (Some(decode(name)?), None),
             Some((name, password)) => (Some(decode(name)?), Some(decode(password?)?)),
             None => (None, None),
         };
         let login = Login { user, password, source };
         let with_port = |host: &str| {
-            let (name, given) = settings::host_and_port(host)?;
+            let (name, explicit) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
-            Some(settings::format_address(name, given.unwrap_or(port)))
+            Some(settings::format_address(name, explicit.unwrap_or(port)))
         };
-        let hosts = own.hosts.split(',').map(with_port).collect::<Option<Vec<String>>>()?;
-        let path = own.path.trim_end_matches('/').to_owned();
+        let hosts = url.hosts.split(',').map(with_port).collect::<Option<Vec<String>>>()?;
+        let path = url.path.trim_end_matches('/').to_owned();
         Some(Servers { hosts, login, path, next: AtomicUsize::new(0) })
     }
 
@@ -71,34 +71,34 @@ impl Servers {
     ///
     /// # Errors
     /// The last server's error. An error that all servers would return is returned at once.
-    pub(crate) async fn first<T, F>(
+    pub(crate) async fn open_first<T, F>(
         &self,
-        world: &World,
+        runtime: &World,
         open: impl Fn(usize) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut why = silent(&self.hosts.join(", "));
+        let mut last_error = timeout_error(&self.hosts.join(", "));
         for _ in &self.hosts {
-            let which = self.next.fetch_add(1, Ordering::Relaxed) % self.hosts.len();
-            let opening = open(which);
+            let index = self.next.fetch_add(1, Ordering::Relaxed) % self.hosts.len();
+            let opening = open(index);
             let opened = match self.hosts.len() {
                 1 => Some(opening.await),
-                _ => dial::with_stall_timeout(world, STEP_TIMEOUT, opening).await,
+                _ => dial::with_stall_timeout(runtime, STEP_TIMEOUT, opening).await,
             };
             match opened {
-                Some(Err(error)) if error.kind() == ErrorKind::Unavailable => why = error,
-                Some(done) => return done,
-                None => why = silent(&self.hosts[which]),
+                Some(Err(error)) if error.kind() == ErrorKind::Unavailable => last_error = error,
+                Some(result) => return result,
+                None => last_error = timeout_error(&self.hosts[index]),
             }
         }
-        Err(why)
+        Err(last_error)
     }
 }
 
-fn silent(place: &str) -> Error {
-    dial::no_connection(place, io::ErrorKind::TimedOut)
+fn timeout_error(endpoint: &str) -> Error {
+    dial::no_connection(endpoint, io::ErrorKind::TimedOut)
 }
 
 /// Splits an element of [`Servers::hosts`].
@@ -112,18 +112,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_server_has_a_port_and_a_login_is_decoded() {
-        let read = |url: &str| {
-            Servers::read(&StoreUrl::parse(url, &[]).unwrap(), 7, CredentialSource::default())
+    fn hosts_get_default_port_and_login_is_decoded() {
+        let parse = |url: &str| {
+            Servers::from_url(&StoreUrl::parse(url, &[]).unwrap(), 7, CredentialSource::default())
         };
-        let servers = read("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
+        let servers = parse("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
         assert_eq!(servers.hosts, ["h1:7", "h2:8", "[::1]:7"]);
         assert_eq!(
             servers.login.user.zip(servers.login.password),
             Some(("app".into(), "a@b".into()))
         );
         assert_eq!(servers.path, "/some/path");
-        assert_eq!(read("x://").unwrap().hosts, ["localhost:7"]);
-        assert!(read("x://app@h").is_none() && read("x://app:hunter2").is_none());
+        assert_eq!(parse("x://").unwrap().hosts, ["localhost:7"]);
+        assert!(parse("x://app@h").is_none() && parse("x://app:hunter2").is_none());
     }
 }

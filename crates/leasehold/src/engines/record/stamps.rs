@@ -74,7 +74,7 @@ mod tests {
     use leasehold_core::table::Record;
 
     #[test]
-    fn stamps_are_read_back_and_the_record_ignores_them() {
+    fn stamps_round_trip_and_record_ignores_them() {
         let holder = LeaseId { claim: ClaimId::new(1, 2), token: Token::new(0, 7), number: 3 };
         let stamps = [
             (LeaseId { token: None, ..holder }, Stamp::At(Instant::from_nanos(5000))),

@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::admission::QueueLimit;
-use super::alone::Alone;
 use super::batch::Scheduler;
 use super::open_locks::OpenLocks;
+use super::uncontended::UncontendedHold;
 
 /// A store of records. A record is the state of one lock as text, and is empty if the lock is free.
 pub(crate) trait RecordStore: Send + Sync + 'static {
@@ -23,19 +23,19 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     const NAME: &'static str;
 
     /// How often a client scans for unused records to remove. `None` if it need not do so.
-    const SWEEPS: Option<Duration> = Some(Duration::from_secs(1));
+    const SWEEP_INTERVAL: Option<Duration> = Some(Duration::from_secs(1));
 
     /// True if the store can keep the [access record](leasehold_core::access) of a fallback: it
     /// returns its own time with each record, and keeps a record until it is removed.
-    const DECIDES: bool = false;
+    const CAN_ARBITRATE_FALLBACK: bool = false;
 
     /// [`create`](RecordStore::create) replaces this marker with a value that changes when the
     /// server fails over, and so may have lost writes. Empty if the store cannot detect that.
-    const HISTORY: &'static str = "";
+    const TIMELINE_MARKER: &'static str = "";
 
     /// The maximum TTL of a waiter that appends its heartbeats with
     /// [`create`](RecordStore::create). Zero if the store cannot append.
-    const APPENDS_UP_TO: Duration = Duration::MAX;
+    const MAX_APPEND_TTL: Duration = Duration::MAX;
 
     /// True if an appended request may expire after its TTL, even though the record remains.
     const APPENDS_EXPIRE: bool = false;
@@ -45,30 +45,30 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
     /// True if claims that are blocked by a client of another engine wait in that engine's queue,
     /// the *foreign queue*: see [`RecordStore::send_to_foreign_queue`].
-    const HAS_OTHER_QUEUE: bool = false;
+    const HAS_FOREIGN_QUEUE: bool = false;
 
     /// See [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
     const KEEPS_FREE_LOCKS: bool = false;
 
     /// See [`Capabilities::longest_beat`](crate::engine::Capabilities::longest_beat).
-    const LONGEST_BEAT: Duration = HoldPolicy::LONGEST_BEAT;
+    const MAX_HEARTBEAT_INTERVAL: Duration = HoldPolicy::LONGEST_BEAT;
 
     /// How often waiters poll for their grants, if the store does not notify them.
-    const PACE: Pace = Pace {
-        first: Duration::from_millis(10),
-        last: Duration::from_millis(500),
-        slows_down: false,
+    const POLLING: Polling = Polling {
+        base: Duration::from_millis(10),
+        max: Duration::from_millis(500),
+        backoff: false,
     };
 
-    const QUEUE: QueueLimit = QueueLimit::DATABASE;
+    const QUEUE_LIMIT: QueueLimit = QueueLimit::DATABASE;
 
     /// Returns the record for `inspect`, if its leases probably expire sooner than is certain.
-    fn likely(&self, _: &ResourceName, _: &Stored) -> Option<Stored> {
+    fn with_likely_ends(&self, _: &ResourceName, _: &Stored) -> Option<Stored> {
         None
     }
 
     /// Completes when [`RecordStore::load_changed`] has a new result, if the store can detect that.
-    fn change_pushed(&self) -> impl Future<Output = ()> + Send {
+    fn wait_for_push(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
@@ -107,7 +107,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         &self,
         name: &ResourceName,
         text: &str,
-        place: &str,
+        entry: &str,
     ) -> impl Future<Output = Result<Write, Error>> + Send;
 
     /// Writes a new text if the record still has the version that was read.
@@ -119,7 +119,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
     /// Sends a claim or a release to the foreign queue, where the claim waits for its turn. `None`
     /// if the request continues to the record: it is the claim's turn, or it is not queued there.
-    fn in_other_queue(
+    fn send_to_foreign_queue(
         &self,
         _: &Request,
     ) -> impl Future<Output = Result<Option<Reply>, Error>> + Send {
@@ -152,13 +152,13 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<(String, Stored)>, Error>> + Send;
 
     /// Reads the records that no longer have the given versions. Used by waiters that poll.
-    fn changed(
+    fn load_changed(
         &self,
-        seen: &[(ResourceName, u64)],
+        versions: &[(ResourceName, u64)],
     ) -> impl Future<Output = Result<Vec<(ResourceName, Stored)>, Error>> + Send {
         async move {
             let mut changed = Vec::new();
-            for (name, version) in seen {
+            for (name, version) in versions {
                 let stored = self.load(name).await?;
                 if stored.version != *version {
                     changed.push((name.clone(), stored));
@@ -176,10 +176,10 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     }
 
     /// Called when a request has timed out: the connection may be dead.
-    fn suspect(&self, name: &ResourceName);
+    fn on_timeout(&self, name: &ResourceName);
 
     /// Frees what the store keeps for this client only. Called before [`RecordStore::close`].
-    fn retire(&self) -> impl Future<Output = ()> + Send {
+    fn clean_up(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
@@ -188,13 +188,13 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
 /// How often waiters poll a record.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
+pub(crate) struct Polling {
     /// The interval of the first waiter in the queue. That of the n-th is n times as long.
-    pub(crate) first: Duration,
+    pub(crate) base: Duration,
     /// The maximum interval.
-    pub(crate) last: Duration,
+    pub(crate) max: Duration,
     /// True if each poll that finds no change doubles the interval.
-    pub(crate) slows_down: bool,
+    pub(crate) backoff: bool,
 }
 
 /// A record as read from the store.
@@ -215,15 +215,15 @@ pub(crate) struct Stored {
 }
 
 /// The time base of a record before the store has assigned one.
-pub(crate) const ZERO: Instant = Instant::from_nanos(1 << 60);
+pub(crate) const TIME_ZERO: Instant = Instant::from_nanos(1 << 60);
 
 impl Stored {
     /// The version while a client of another engine holds the lock.
-    pub(crate) const BLOCKED: u64 = u64::MAX;
+    pub(crate) const FOREIGN_VERSION: u64 = u64::MAX;
 
     pub(crate) fn absent() -> Stored {
         let (version, token_base, text) = (0, 0, String::new());
-        Stored { version, token_base, time_base: ZERO, now: ZERO, text, blocker: None }
+        Stored { version, token_base, time_base: TIME_ZERO, now: TIME_ZERO, text, blocker: None }
     }
 }
 
@@ -253,11 +253,11 @@ pub(crate) struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    pub(crate) const ALWAYS: Duration = Duration::from_secs(1 << 40);
+    pub(crate) const NO_LIMIT: Duration = Duration::from_secs(1 << 40);
 
     /// A change without a time limit or notifications, whose times count from its write.
     pub(crate) fn new(version: u64, text: &'a str) -> Change<'a> {
-        Change { version, time_base: None, valid_for: Change::ALWAYS, text, notifications: &[] }
+        Change { version, time_base: None, valid_for: Change::NO_LIMIT, text, notifications: &[] }
     }
 }
 
@@ -268,44 +268,44 @@ pub(crate) struct Notification {
     /// The store appends the token to this.
     pub(crate) message: String,
     /// The token's offset from the version of the write.
-    pub(crate) token: u64,
+    pub(crate) token_offset: u64,
 }
 
 impl Notification {
     /// Returns, for each client, the lines that [`Claims::on_notifications`] takes.
-    pub(crate) fn by_client(notifications: &[Notification]) -> BTreeMap<u64, String> {
+    pub(crate) fn group_by_client(notifications: &[Notification]) -> BTreeMap<u64, String> {
         let mut clients: BTreeMap<u64, String> = BTreeMap::new();
-        for Notification { client, message, token } in notifications {
-            clients.entry(*client).or_default().push_str(&format!("{message}{token}\n"));
+        for Notification { client, message, token_offset } in notifications {
+            clients.entry(*client).or_default().push_str(&format!("{message}{token_offset}\n"));
         }
         clients
     }
 
-    pub(crate) fn granted(grant: &Grant, token: u64) -> Option<Notification> {
+    pub(crate) fn granted(grant: &Grant, token_offset: u64) -> Option<Notification> {
         let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else { return None };
         Some(Notification {
             client: grant.claim.client(),
             message: format!("g {} {number} ", grant.claim),
-            token,
+            token_offset,
         })
     }
 
     pub(crate) fn revoked(claim: ClaimId) -> Notification {
-        Notification { client: claim.client(), message: format!("r {claim} "), token: 0 }
+        Notification { client: claim.client(), message: format!("r {claim} "), token_offset: 0 }
     }
 
-    pub(crate) fn ask_again(claim: ClaimId) -> Notification {
-        Notification { client: claim.client(), message: format!("a {claim} "), token: 0 }
+    pub(crate) fn retry(claim: ClaimId) -> Notification {
+        Notification { client: claim.client(), message: format!("a {claim} "), token_offset: 0 }
     }
 
     /// Parses a message with its token. `None` if it is malformed or from a newer version.
-    pub(crate) fn read(text: &str) -> Option<Event> {
-        let mut words = text.split(' ');
-        let (kind, claim) = (words.next()?, words.next()?.parse().ok()?);
+    pub(crate) fn parse(text: &str) -> Option<Event> {
+        let mut fields = text.split(' ');
+        let (kind, claim) = (fields.next()?, fields.next()?.parse().ok()?);
         match kind {
             "g" => {
-                let bound = LeaseSpan::FromClaim(ReqNo(words.next()?.parse().ok()?));
-                let token = Token::new(0, words.next()?.parse().ok()?)?;
+                let bound = LeaseSpan::FromClaim(ReqNo(fields.next()?.parse().ok()?));
+                let token = Token::new(0, fields.next()?.parse().ok()?)?;
                 Some(Event::Granted(Grant { claim, token, spare: 0, bound }))
             }
             "r" => Some(Event::Revoked(claim)),
@@ -327,20 +327,20 @@ pub(crate) struct Claims {
 pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
     /// The cached record, if this is its only claim.
-    pub(super) alone: Option<Alone>,
-    pub(crate) requested: Option<Instant>,
+    pub(super) uncontended: Option<UncontendedHold>,
+    pub(crate) requested_at: Option<Instant>,
     /// While its place depends on its first appended request: the [`Stored::token_base`] of the
     /// record, which changes with each write, and when that request was sent.
     pub(crate) first_append: Option<(u64, Instant)>,
     /// True if one of its requests got no reply, and may still be executed.
-    pub(crate) unanswered: bool,
+    pub(crate) lost_reply: bool,
     /// True if its last request met a client of another engine, which may send no notification.
-    pub(crate) is_blocked: bool,
+    pub(crate) blocked_by_foreign: bool,
     /// True if it may have an entry, or its turn, in that engine's queue.
-    pub(crate) is_queued: bool,
+    pub(crate) in_foreign_queue: bool,
     /// True if it found the queue full, and so refreshes no queue entry.
-    pub(crate) is_outside: bool,
-    pub(crate) holds: bool,
+    pub(crate) outside_queue: bool,
+    pub(crate) is_granted: bool,
     /// Its renewal is queued or under way.
     pub(crate) is_renewing: bool,
 }
@@ -351,36 +351,36 @@ impl Claims {
     }
 
     /// Registers a claim, unless it is already registered.
-    pub(crate) fn begin(&self, claim: ClaimId, name: &ResourceName) {
+    pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName) {
         self.open().entry(claim).or_insert_with(|| {
-            self.locks().begin(name);
+            self.locks().add_claim(name);
             OpenClaim {
                 name: name.clone(),
-                alone: None,
-                requested: None,
+                uncontended: None,
+                requested_at: None,
                 first_append: None,
-                unanswered: false,
-                is_blocked: false,
-                is_queued: false,
-                is_outside: false,
-                holds: false,
+                lost_reply: false,
+                blocked_by_foreign: false,
+                in_foreign_queue: false,
+                outside_queue: false,
+                is_granted: false,
                 is_renewing: false,
             }
         });
     }
 
-    pub(crate) fn end(&self, claim: ClaimId) {
-        if let Some(ended) = self.open().remove(&claim) {
-            self.locks().end(&ended.name);
+    pub(crate) fn remove(&self, claim: ClaimId) {
+        if let Some(removed) = self.open().remove(&claim) {
+            self.locks().remove_claim(&removed.name);
         }
     }
 
-    pub(crate) fn has(&self, claim: ClaimId) -> bool {
+    pub(crate) fn contains(&self, claim: ClaimId) -> bool {
         self.open().contains_key(&claim)
     }
 
-    pub(crate) fn hold_any(&self) -> bool {
-        self.open().values().any(|open| open.holds)
+    pub(crate) fn holds_any_lock(&self) -> bool {
+        self.open().values().any(|open| open.is_granted)
     }
 
     pub(super) fn locks(&self) -> MutexGuard<'_, OpenLocks> {
@@ -391,25 +391,25 @@ impl Claims {
         self.open.locked()
     }
 
-    pub(crate) fn notified(&self, message: &str) {
-        if let Some(event) = Notification::read(message) {
+    pub(crate) fn on_notification(&self, message: &str) {
+        if let Some(event) = Notification::parse(message) {
             self.events.send(event);
         }
     }
 
     /// Handles one write's notifications for this client. Each line ends with a token offset.
-    pub(crate) fn delivered(&self, lines: &str, write: u64) {
+    pub(crate) fn on_notifications(&self, lines: &str, version: u64) {
         for line in lines.lines() {
-            if let Some((message, place)) = line.rsplit_once(' ')
-                && let Ok(place) = place.parse::<u64>()
+            if let Some((message, offset)) = line.rsplit_once(' ')
+                && let Ok(offset) = offset.parse::<u64>()
             {
-                self.notified(&format!("{message} {}", write.saturating_add(place)));
+                self.on_notification(&format!("{message} {}", version.saturating_add(offset)));
             }
         }
     }
 
     /// Makes all claims repeat their requests, since notifications may have been missed.
-    pub(crate) fn reconnected(&self) {
+    pub(crate) fn on_reconnect(&self) {
         // Collect first: an event may end a claim, which locks the map.
         let claims: Vec<ClaimId> = self.open().keys().copied().collect();
         claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));

@@ -10,52 +10,53 @@ use leasehold_core::{Instant, ResourceName};
 use std::sync::Mutex;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a free record is kept. It keeps the tokens of a frequently used lock increasing.
-const KEPT: Duration = Duration::from_secs(600);
+const FREE_RECORD_TTL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
-pub(super) struct Sweep {
-    next: Mutex<Next>,
+pub(super) struct Sweeper {
+    next: Mutex<NextSweep>,
 }
 
 #[derive(Clone, Debug)]
-struct Next {
+struct NextSweep {
     due: Instant,
     /// The name after which the sweep continues. `None` before the first sweep.
     after: Option<String>,
 }
 
-impl Default for Next {
-    fn default() -> Next {
-        Next { due: Instant::from_nanos(0), after: None }
+impl Default for NextSweep {
+    fn default() -> NextSweep {
+        NextSweep { due: Instant::from_nanos(0), after: None }
     }
 }
 
-impl Sweep {
+impl Sweeper {
     /// Sweeps one page if a sweep is due, after a request for `name`. Ignores errors, since the
     /// requests report them too.
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>, name: &ResourceName) {
-        let Some(every) = S::SWEEPS else { return };
-        let now = locks.world.now();
+        let Some(interval) = S::SWEEP_INTERVAL else { return };
+        let now = locks.runtime.now();
         let after = {
             let mut next = self.next.locked();
             if now < next.due {
                 return;
             }
-            next.due = now + every;
+            next.due = now + interval;
             next.after.clone()
         };
-        let after = after.unwrap_or_else(|| some_prefix(name, locks.world.random()).to_owned());
-        let Some(swept) = locks.world.until(now + PATIENCE, sweep(locks, &after)).await else {
+        let after = after.unwrap_or_else(|| random_prefix(name, locks.runtime.random()).to_owned());
+        let Some(result) = locks.runtime.until(now + SWEEP_TIMEOUT, sweep(locks, &after)).await
+        else {
             return;
         };
-        let (after, removed_most) = swept.unwrap_or_default();
+        let (after, removed_most) = result.unwrap_or_default();
         let mut next = self.next.locked();
         // Continue at once: short-lived names may appear faster than one page per second.
         let due = if removed_most { now } else { next.due };
-        *next = Next { due, after: Some(after) };
+        *next = NextSweep { due, after: Some(after) };
     }
 }
 
@@ -74,17 +75,18 @@ pub(super) async fn discard<S: RecordStore>(
 /// Returns where a process's first sweep starts, since many processes exit after one sweep. A
 /// program that uses a new name each time generates names that share some prefix with this one. So
 /// sweeps that start after prefixes of every length reach its old names, wherever they sort.
-fn some_prefix(name: &ResourceName, random: u64) -> &str {
+fn random_prefix(name: &ResourceName, random: u64) -> &str {
     let name = name.as_str();
-    let ends: Vec<usize> = name.char_indices().map(|(at, _)| at).collect();
+    let ends: Vec<usize> = name.char_indices().map(|(index, _)| index).collect();
     &name[..ends[random as usize % ends.len()]]
 }
 
 /// Sweeps the page after `after`. Returns its last name, and whether most records were removed.
 async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String, bool), Error> {
     let records = locks.store.list(after).await?;
-    let is_old =
-        |stored: &Stored| stored.text.is_empty() && stored.now.since(stored.time_base) >= KEPT;
+    let is_old = |stored: &Stored| {
+        stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
+    };
     let old = records.iter().filter(|(_, stored)| is_old(stored));
     let old: Vec<_> = old.map(|(name, stored)| (name.as_str(), stored.version)).collect();
     if !old.is_empty() {

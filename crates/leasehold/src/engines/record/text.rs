@@ -9,11 +9,11 @@ use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;
 
 /// The line of each client, by client id.
-pub(crate) struct Clients<'a>(BTreeMap<u64, &'a str>);
+pub(crate) struct ClientLines<'a>(BTreeMap<u64, &'a str>);
 
-pub(crate) fn client_line(client: u64, about: &ClientInfo) -> String {
-    let about = serde_json::to_string(about).expect("strings and a number serialize to JSON");
-    format!("i {client:016x} {about}\n")
+pub(crate) fn client_line(client: u64, info: &ClientInfo) -> String {
+    let json = serde_json::to_string(info).expect("strings and a number serialize to JSON");
+    format!("i {client:016x} {json}\n")
 }
 
 /// Parses a stored record.
@@ -24,10 +24,10 @@ pub(crate) fn read(stored: &Stored) -> Result<Record, Error> {
     if stored.blocker.is_some() {
         return Ok(Record::default());
     }
-    Record::read(&stored.text, stored.time_base, stored.token_base).map_err(unreadable)
+    Record::read(&stored.text, stored.time_base, stored.token_base).map_err(parse_error)
 }
 
-pub(crate) fn unreadable(error: TextError) -> Error {
+pub(crate) fn parse_error(error: TextError) -> Error {
     match error {
         TextError::Newer { .. } => {
             Error::unsupported("a newer version of Leasehold uses this lock: upgrade this client")
@@ -41,24 +41,24 @@ pub(crate) fn unreadable(error: TextError) -> Error {
 }
 
 /// Formats a record, with the lines of the clients that still hold or wait in it.
-pub(crate) fn write(record: &Record, base: Instant, clients: &Clients<'_>) -> String {
+pub(crate) fn write(record: &Record, base: Instant, clients: &ClientLines<'_>) -> String {
     let mut text = String::with_capacity(256);
     record.write(base, &mut text);
-    let named = record.clients();
+    let in_record = record.clients();
     clients
         .0
         .iter()
-        .filter(|(client, _)| named.contains(client))
+        .filter(|(client, _)| in_record.contains(client))
         .for_each(|(_, line)| text.push_str(line));
     text
 }
 
-impl<'a> Clients<'a> {
+impl<'a> ClientLines<'a> {
     /// Collects the client lines in `text`, and adds `own_line`.
-    pub(crate) fn of(text: &'a str, own: &'a str) -> Clients<'a> {
-        Clients(
+    pub(crate) fn new(text: &'a str, own_line: &'a str) -> ClientLines<'a> {
+        ClientLines(
             text.split_inclusive('\n')
-                .chain([own])
+                .chain([own_line])
                 .filter_map(|line| Some((read_line(line)?.0, line)))
                 .collect(),
         )
@@ -66,8 +66,8 @@ impl<'a> Clients<'a> {
 }
 
 fn read_line(line: &str) -> Option<(u64, &str)> {
-    let (client, about) = line.strip_prefix("i ")?.split_once(' ')?;
-    Some((u64::from_str_radix(client, 16).ok()?, about))
+    let (client, json) = line.strip_prefix("i ")?.split_once(' ')?;
+    Some((u64::from_str_radix(client, 16).ok()?, json))
 }
 
 /// The holders and waiters of a stored record, with their clients.
@@ -77,17 +77,17 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
         let holders = vec![ClaimInfo { foreign, lease_left, ..ClaimInfo::default() }];
         return Ok(Inspection { holders, ..Inspection::free(resource) });
     }
-    let (record, clients) = (read(stored)?, Clients::of(&stored.text, ""));
+    let (record, clients) = (read(stored)?, ClientLines::new(&stored.text, ""));
     let view = record.view(stored.now);
     let stored_client = |line: &str| StoredClient::from_json(read_line(line)?.1.as_bytes());
     let clients: BTreeMap<u64, StoredClient> =
         clients.0.iter().filter_map(|(id, line)| Some((*id, stored_client(line)?))).collect();
-    let about =
+    let info_of =
         |claim: ClaimId| clients.get(&claim.client()).map(|client| client.info_for_claim(claim));
-    let mut seen = Inspection { permits: record.permits(), ..Inspection::free(resource) };
-    seen.holders =
-        view.holders.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim))).collect();
-    seen.waiters =
-        view.waiters.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim))).collect();
-    Ok(seen)
+    let mut inspection = Inspection { permits: record.permits(), ..Inspection::free(resource) };
+    inspection.holders =
+        view.holders.iter().map(|entry| ClaimInfo::new(entry, info_of(entry.claim))).collect();
+    inspection.waiters =
+        view.waiters.iter().map(|entry| ClaimInfo::new(entry, info_of(entry.claim))).collect();
+    Ok(inspection)
 }

@@ -15,7 +15,7 @@ mod session;
 use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::leases::{self, Leases, StoreTimes};
+use crate::engines::record::leases::{self, LeaseTracker, StoreTimes};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
@@ -64,7 +64,7 @@ pub(crate) async fn connect_as(
         link,
         root,
         world: context.world.clone(),
-        leases: Leases::default(),
+        leases: LeaseTracker::default(),
         versions: Mutex::default(),
         names: Mutex::default(),
     };
@@ -86,7 +86,7 @@ fn read(
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let opener =
         read(url, CredentialSource::default(), context, Claims::new(context.events.clone()))?;
-    Ok(format!("{} {}", crate::engines::record::link::Opener::place(&opener), opener.root))
+    Ok(format!("{} {}", crate::engines::record::link::Opener::endpoint(&opener), opener.root))
 }
 
 /// Parses `bytes` as every kind of message, with and without a length prefix.
@@ -105,7 +105,7 @@ struct Zookeeper {
     /// The path of the node `leasehold`.
     root: String,
     world: World,
-    leases: Leases,
+    leases: LeaseTracker,
     versions: Mutex<HashMap<ResourceName, Version>>,
     /// All lock names, as of the start of the last listing.
     names: Mutex<Vec<String>>,
@@ -176,7 +176,7 @@ impl Zookeeper {
         // The server rounds its clock down to milliseconds.
         let written = leader_time(stat.mtime.saturating_add(1));
         let now = if age.is_zero() { leader_time(stat.mtime) } else { written + age };
-        self.leases.measured_at(
+        self.leases.measure_with_clock(
             name,
             stored,
             StoreTimes { written: Some(written), now, likely_now: now },
@@ -215,10 +215,10 @@ impl Zookeeper {
     ) -> Result<Write, Error> {
         let connection = self.link.session().await?;
         let sent = leases::now(&self.world);
-        let inboxes = Notification::by_client(change.notifications).into_iter();
+        let inboxes = Notification::group_by_client(change.notifications).into_iter();
         let mut writes: Vec<_> =
             inboxes.map(|(client, text)| (opener::inbox(&self.root, client), text, -1)).collect();
-        let text = self.leases.stamped(name, change.text);
+        let text = self.leases.add_stamps(name, change.text);
         let record = (self.path(name.as_str()), text.clone(), count);
         let twice = count % 2 == 0 && !change.text.is_empty();
         if twice {
@@ -246,14 +246,14 @@ impl Zookeeper {
         };
         connection.clock.set(&stat, &self.world);
         let write = self.remember(name, &stat);
-        self.leases.wrote(name, &text, (write, change.time_base.unwrap_or(sent)));
+        self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent)));
         Ok(Write::Done(write))
     }
 }
 
 impl RecordStore for Zookeeper {
     const NAME: &'static str = "zookeeper";
-    const APPENDS_UP_TO: Duration = Duration::ZERO;
+    const MAX_APPEND_TTL: Duration = Duration::ZERO;
 
     fn notifies(&self) -> bool {
         true
@@ -276,7 +276,7 @@ impl RecordStore for Zookeeper {
             Ok(stat) => {
                 connection.clock.set(&stat, &self.world);
                 let write = self.remember(name, &stat);
-                self.leases.wrote(name, text, (write, sent));
+                self.leases.on_write(name, text, (write, sent));
                 return Ok(Write::Done(write));
             }
             Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
@@ -367,8 +367,8 @@ impl RecordStore for Zookeeper {
         try_join_all(removals).await.map(drop)
     }
 
-    fn suspect(&self, _: &ResourceName) {
-        self.link.suspect();
+    fn on_timeout(&self, _: &ResourceName) {
+        self.link.reconnect();
     }
 
     fn close(&self) {

@@ -4,7 +4,7 @@ use super::messages::{Message, Stat, code, operation};
 use super::session::{Session, ZooKeeperError, explain};
 use super::{leader_time, write_number};
 use crate::engine::Context;
-use crate::engines::record::link::{Opener, Work, driven};
+use crate::engines::record::link::{IoTask, Opener, drive};
 use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
@@ -114,7 +114,7 @@ impl ZookeeperOpener {
         context: &Context,
         claims: Claims,
     ) -> Result<ZookeeperOpener, Error> {
-        let servers = Servers::read(own, 2181, credentials).ok_or_else(|| {
+        let servers = Servers::from_url(own, 2181, credentials).ok_or_else(|| {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
         own.reject_unknown("tls, ca, cert and key")?;
@@ -153,7 +153,7 @@ impl ZookeeperOpener {
         })
     }
 
-    async fn open_at(&self, host: &str) -> Result<(Connection, Work), Error> {
+    async fn open_at(&self, host: &str) -> Result<(Connection, IoTask), Error> {
         let unreachable = |error: io::Error| dial::connect_error(host, error);
         let stream = self.dial(host).await.map_err(unreachable)?;
         #[cfg(feature = "tls")]
@@ -185,7 +185,7 @@ impl ZookeeperOpener {
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     }
 
-    async fn open_on<S>(&self, stream: S, host: &str) -> Result<(Connection, Work), Error>
+    async fn open_on<S>(&self, stream: S, host: &str) -> Result<(Connection, IoTask), Error>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -202,7 +202,7 @@ impl ZookeeperOpener {
             Error::unavailable(format!("{host} {why}")).caused_by(error)
         })?;
         let mut moving = Box::pin(moving);
-        let prepared = driven(self.prepare(session.clone()), &mut moving).await;
+        let prepared = drive(self.prepare(session.clone()), &mut moving).await;
         let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
         let connection = prepared.map_err(|failure| explain(failure).with_server(host))?;
         let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
@@ -283,12 +283,12 @@ impl ZookeeperOpener {
 impl Opener for ZookeeperOpener {
     type Session = Connection;
 
-    async fn open(self: &Arc<Self>) -> Result<(Connection, Work), Error> {
+    async fn open(self: &Arc<Self>) -> Result<(Connection, IoTask), Error> {
         let open = |which: usize| self.open_at(&self.servers.hosts[which]);
-        self.servers.login.source.on_login(self.servers.first(&self.world, open).await)
+        self.servers.login.source.on_login(self.servers.open_first(&self.world, open).await)
     }
 
-    fn place(&self) -> String {
+    fn endpoint(&self) -> String {
         self.servers.hosts.join(", ")
     }
 }
@@ -300,10 +300,10 @@ async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claim
         changed.notified().await;
         let Ok((text, stat)) = session.read(inbox, true).await else { return };
         if stat.version == last + 1 {
-            claims.delivered(&text, write_number(&stat));
+            claims.on_notifications(&text, write_number(&stat));
         } else if stat.version != last {
             // Some notifications were overwritten before they were read.
-            claims.reconnected();
+            claims.on_reconnect();
         }
         last = stat.version;
     }

@@ -5,7 +5,7 @@
 //! is empty if the lock is free. A release leaves an empty row, so that the next claim draws its
 //! version while it holds the row lock.
 
-use crate::engines::record::statements::pasteable;
+use crate::engines::record::statements::one_line;
 use tokio_postgres::types::Type;
 
 /// The server's time. The statement's start time would be wrong: it may have waited for the row.
@@ -28,7 +28,7 @@ pub(super) const BATCH: usize = 6;
 pub(super) const LOAD_MANY: usize = 7;
 
 /// [`CREATE_WITH_TIMELINE`] replaces this with the timeline. No record contains it otherwise.
-pub(super) const TIMELINE: &str = "\u{1}";
+pub(super) const TIMELINE_MARKER: &str = "\u{1}";
 
 /// Returns `standby` on a standby, `on` if transactions are read-only, and otherwise `off`.
 pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' ELSE current_setting('transaction_read_only') END";
@@ -36,7 +36,7 @@ pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 's
 /// Returns the server's timeline. Each promotion of a standby starts a new one.
 pub(super) const READ_TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
 
-const SWAPPED: [Type; 8] = [
+const SWAP_TYPES: [Type; 8] = [
     Type::TEXT,
     Type::INT8,
     Type::INT8,
@@ -71,12 +71,12 @@ pub(super) struct Sql {
     /// The variants of these statements for a session behind a pooler.
     pub(super) unprepared: [String; 8],
     /// Advances the token sequence to the server's clock.
-    pub(super) floor: String,
+    pub(super) raise_sequence: String,
     /// Fails unless a claim holds its lock.
-    pub(super) holds: String,
+    pub(super) check_hold: String,
     pub(super) schema_name: String,
-    schema: String,
-    tables: String,
+    schema_ddl: String,
+    tables_ddl: String,
     /// Grants the user the privileges that it needs, on one line.
     pub(super) grants: String,
     /// Like `grants`, for a read-only client.
@@ -90,12 +90,12 @@ impl Sql {
             text.replace("{row}", ROW).replace("{now}", NOW).replace("{schema}", schema)
         };
         let user = format!("\"{}\"", user.replace('"', "\"\""));
-        let for_user = |text: &str| pasteable(&fill(text)).replace("{user}", &user);
-        let statements = |first: &str| {
-            let fill = |text: &str| fill(text).replace("{first}", first);
+        let for_user = |text: &str| one_line(&fill(text)).replace("{user}", &user);
+        let statements = |first_param: &str| {
+            let fill = |text: &str| fill(text).replace("{first}", first_param);
             [
                 (fill(include_str!("create.sql")), vec![Type::TEXT; 3]),
-                (fill(include_str!("swap.sql")), SWAPPED.to_vec()),
+                (fill(include_str!("swap.sql")), SWAP_TYPES.to_vec()),
                 (fill(include_str!("load.sql")), vec![Type::TEXT]),
                 (fill(include_str!("list.sql")), vec![Type::TEXT]),
                 (fill(include_str!("remove.sql")), vec![Type::TEXT_ARRAY, Type::INT8_ARRAY]),
@@ -107,29 +107,29 @@ impl Sql {
         Sql {
             statements: statements("$1"),
             unprepared: statements(FIRST_WITH_LOCK_TIMEOUT).map(|(text, _)| text),
-            floor: fill(concat!(include_str!("alone.sql"), include_str!("floor.sql"))),
-            holds: fill(include_str!("holds.sql")),
+            raise_sequence: fill(concat!(include_str!("alone.sql"), include_str!("floor.sql"))),
+            check_hold: fill(include_str!("holds.sql")),
             schema_name: schema.to_owned(),
-            schema: fill(include_str!("schema.sql")),
-            tables: fill(include_str!("tables.sql")),
+            schema_ddl: fill(include_str!("schema.sql")),
+            tables_ddl: fill(include_str!("tables.sql")),
             grants: for_user(include_str!("grants.sql")),
             read_grants: for_user(include_str!("read_grants.sql")),
         }
     }
 
     /// The SQL that an administrator runs so that the user can use locks.
-    pub(super) fn set_up(&self) -> String {
-        format!("{} {} {}", pasteable(&self.schema), pasteable(&self.tables), self.grants)
+    pub(super) fn setup_sql(&self) -> String {
+        format!("{} {} {}", one_line(&self.schema_ddl), one_line(&self.tables_ddl), self.grants)
     }
 
     /// Creates the tables, one client at a time: concurrent `IF NOT EXISTS` statements can fail.
     pub(super) fn create_tables(&self) -> String {
-        format!("{}{}", include_str!("alone.sql"), self.tables)
+        format!("{}{}", include_str!("alone.sql"), self.tables_ddl)
     }
 
     /// Like [`Sql::create_tables`], but creates the schema first.
     pub(super) fn create_schema(&self) -> String {
-        format!("{}{}{}", include_str!("alone.sql"), self.schema, self.tables)
+        format!("{}{}{}", include_str!("alone.sql"), self.schema_ddl, self.tables_ddl)
     }
 }
 

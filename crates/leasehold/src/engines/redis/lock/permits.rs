@@ -58,19 +58,19 @@ impl Locks {
     }
 
     pub(crate) fn has_permits(&self, claim: ClaimId) -> bool {
-        self.permits.get().is_some_and(|permits| permits.claims.has(claim))
+        self.permits.get().is_some_and(|permits| permits.claims.contains(claim))
     }
 
     pub(crate) fn handle_record_message(&self, message: &[u8]) {
         let (Some(permits), Ok(text)) = (self.permits.get(), std::str::from_utf8(message)) else {
             return;
         };
-        match Notification::read(text) {
+        match Notification::parse(text) {
             // The claim's next request gets its reply once the grant is durable.
             Some(Event::Granted(grant)) if self.claims().durable_request(grant.claim).is_some() => {
                 self.events.send(Event::AskAgain(grant.claim))
             }
-            _ => permits.claims.notified(text),
+            _ => permits.claims.on_notification(text),
         }
     }
 
@@ -242,8 +242,8 @@ fn closed_error() -> Error {
 
 impl RecordStore for RedisRecords {
     const NAME: &'static str = super::NAME;
-    const SWEEPS: Option<Duration> = None;
-    const HAS_OTHER_QUEUE: bool = true;
+    const SWEEP_INTERVAL: Option<Duration> = None;
+    const HAS_FOREIGN_QUEUE: bool = true;
 
     fn notifies(&self) -> bool {
         self.0.upgrade().is_some_and(|locks| locks.notifications.are_delivered())
@@ -270,7 +270,7 @@ impl RecordStore for RedisRecords {
         let messages = notifications.iter().map(|notification| RecordMessage {
             client: notification.client,
             text: &notification.message,
-            token: notification.token,
+            token: notification.token_offset,
         });
         let call = |locks: &Locks| swap(locks.space.keys(name), new, messages);
         let outcome = self.call(name, call, RecordOutcome::read).await?;
@@ -282,7 +282,7 @@ impl RecordStore for RedisRecords {
         })
     }
 
-    async fn in_other_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
+    async fn send_to_foreign_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
         Ok(match request.operation {
             Operation::Claim(options) => {
                 self.join_mutex_queue(request, options).await?.map(|reply| Reply::Claim(Ok(reply)))
@@ -320,7 +320,7 @@ impl RecordStore for RedisRecords {
         Ok(Vec::new())
     }
 
-    fn suspect(&self, _: &ResourceName) {
+    fn on_timeout(&self, _: &ResourceName) {
         // An unresponsive connection closes itself.
     }
 
@@ -345,7 +345,7 @@ fn to_stored(found: FoundRecord) -> Stored {
     let Some(value) = RecordValue::read(&found.value) else {
         let holder = LockValue::read(&found.value).claim();
         let blocker = Some(Blocker { by: holder, lease_left: found.left });
-        return Stored { version: Stored::BLOCKED, now, blocker, ..Stored::absent() };
+        return Stored { version: Stored::FOREIGN_VERSION, now, blocker, ..Stored::absent() };
     };
     let (version, token_base, time_base) = (value.write, value.token_base, instant(value.base_us));
     Stored { version, token_base, time_base, now, text: value.text.to_owned(), blocker: None }

@@ -7,56 +7,56 @@ use leasehold_core::Instant;
 use std::time::Duration;
 
 /// How long the client extrapolates the store's time with its own clock.
-const LIFE: Duration = Duration::from_secs(1);
+const MAX_CACHE_AGE: Duration = Duration::from_secs(1);
 
 /// A record to apply requests to, with a lower and an upper bound on the store's time.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct CachedRecord {
     pub(super) stored: Stored,
     /// How far the store's clock may be ahead of `stored.now`. Zero if the store has just reported
     /// its time: a lease counts from when its request was sent, which was earlier.
     pub(super) slack: Duration,
     /// The last time that the store reported.
-    told: Instant,
+    reported_time: Instant,
     /// By the client's clock: that request was sent no earlier, and its reply arrived no later.
-    span: (Instant, Instant),
+    request_window: (Instant, Instant),
 }
 
-impl Known {
-    pub(super) fn told(stored: Stored, span: (Instant, Instant)) -> Known {
-        Known { told: stored.now, slack: Duration::ZERO, span, stored }
+impl CachedRecord {
+    pub(super) fn from_reply(stored: Stored, request_window: (Instant, Instant)) -> CachedRecord {
+        CachedRecord { reported_time: stored.now, slack: Duration::ZERO, request_window, stored }
     }
 
     /// Returns the record that this client has written to replace this one.
-    pub(super) fn replaced(self, version: u64, text: String) -> Known {
+    pub(super) fn after_write(self, version: u64, text: String) -> CachedRecord {
         let (token_base, time_base, now) = (version, self.stored.now, self.stored.now);
         let stored = Stored { version, token_base, time_base, now, text, blocker: None };
-        Known { stored, ..self }
+        CachedRecord { stored, ..self }
     }
 
     /// True if the store's time can still be extrapolated.
     pub(super) fn is_fresh(&self, now: Instant) -> bool {
-        now.since(self.span.1) < LIFE
+        now.since(self.request_window.1) < MAX_CACHE_AGE
     }
 
     /// Returns the record at a later time. `stored.now` is never later than the store's time, so
     /// that no other client's lease expires early.
-    pub(super) fn recall(mut self, now: Instant) -> Option<Known> {
+    pub(super) fn extrapolate(mut self, now: Instant) -> Option<CachedRecord> {
         if !self.is_fresh(now) {
             return None;
         }
-        let (sent, answered) = self.span;
+        let (sent_at, received_at) = self.request_window;
         // The rates of the two clocks differ by 1 % at most.
-        let drift = whole_micros(now.since(sent) / 100 + Duration::from_micros(1));
-        self.stored.now = (self.told + whole_micros(now.since(answered))).before(drift);
-        self.slack = answered.since(sent) + drift * 2;
+        let drift = whole_micros(now.since(sent_at) / 100 + Duration::from_micros(1));
+        self.stored.now = (self.reported_time + whole_micros(now.since(received_at))).before(drift);
+        self.slack = received_at.since(sent_at) + drift * 2;
         Some(self)
     }
 }
 
 /// Times in a store are whole microseconds.
-fn whole_micros(span: Duration) -> Duration {
-    Duration::from_micros(u64::try_from(span.as_micros()).unwrap_or(u64::MAX))
+fn whole_micros(duration: Duration) -> Duration {
+    Duration::from_micros(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -68,20 +68,23 @@ mod tests {
     }
 
     #[test]
-    fn the_stores_time_lies_between_the_two_bounds_however_long_the_request_took() {
+    fn store_time_stays_within_extrapolated_bounds() {
         // The store's clock is 70 s ahead, and drifts as much as is allowed.
-        for (told_at, rate) in [(10, 0.99), (10, 1.01), (40, 0.99), (40, 1.01)] {
-            let store = |ms: u64| 70_000.0 + told_at as f64 + (ms as f64 - told_at as f64) * rate;
-            let now = Instant::from_nanos((70_000 + told_at) * 1_000_000);
+        for (read_at, rate) in [(10, 0.99), (10, 1.01), (40, 0.99), (40, 1.01)] {
+            let store_ms =
+                |ms: u64| 70_000.0 + read_at as f64 + (ms as f64 - read_at as f64) * rate;
+            let now = Instant::from_nanos((70_000 + read_at) * 1_000_000);
             let stored = Stored { now, ..Stored::absent() };
-            let known = Known::told(stored, (at(10), at(40))).replaced(7, "a".to_owned());
+            let cached =
+                CachedRecord::from_reply(stored, (at(10), at(40))).after_write(7, "a".to_owned());
             for later in [40, 41, 500, 1_039] {
-                let Known { stored, slack, .. } = known.clone().recall(at(later)).unwrap();
+                let CachedRecord { stored, slack, .. } =
+                    cached.clone().extrapolate(at(later)).unwrap();
                 let (earliest, latest) = (stored.now.as_nanos(), (stored.now + slack).as_nanos());
-                let there = (store(later) * 1e6) as u64;
-                assert!((earliest..=latest).contains(&there), "{there} in {earliest}..{latest}");
+                let actual = (store_ms(later) * 1e6) as u64;
+                assert!((earliest..=latest).contains(&actual), "{actual} in {earliest}..{latest}");
             }
-            assert!(known.recall(at(1_040)).is_none());
+            assert!(cached.extrapolate(at(1_040)).is_none());
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Encodes lock names for stores that restrict their names.
 
 /// The limit in Kubernetes. Object storage allows longer names.
-const LONGEST: usize = 253;
+const MAX_NAME_LEN: usize = 253;
 
 /// Returns a lock's name in the store. A lowercase host name, which Kubernetes requires, is
 /// unchanged. Any other name becomes its readable part plus a hash of the whole name.
-pub(crate) fn spelled(name: &str) -> String {
+pub(crate) fn encode_name(name: &str) -> String {
     if is_host_name(name) && !has_hash(name) {
         return name.to_owned();
     }
     let mut readable = String::new();
-    for c in name.chars().map(|c| c.to_ascii_lowercase()).take(LONGEST - 17) {
-        if is_spelled(c) {
+    for c in name.chars().map(|c| c.to_ascii_lowercase()).take(MAX_NAME_LEN - 17) {
+        if is_allowed(c) {
             readable.push(c);
         } else if !readable.is_empty() && !readable.ends_with('-') {
             readable.push('-');
@@ -32,21 +32,21 @@ pub(crate) fn is_reserved(name: &str) -> bool {
 
 fn is_host_name(name: &str) -> bool {
     let is_label = |label: &str| {
-        label.starts_with(is_spelled)
-            && label.ends_with(is_spelled)
-            && label.chars().all(|c| is_spelled(c) || c == '-')
+        label.starts_with(is_allowed)
+            && label.ends_with(is_allowed)
+            && label.chars().all(|c| is_allowed(c) || c == '-')
     };
-    name.len() <= LONGEST && name.split('.').all(is_label)
+    name.len() <= MAX_NAME_LEN && name.split('.').all(is_label)
 }
 
-fn is_spelled(c: char) -> bool {
+fn is_allowed(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit()
 }
 
 /// True if a name ends like an encoded name.
 fn has_hash(name: &str) -> bool {
-    name.rsplit_once('-').is_some_and(|(_, end)| {
-        end.len() == 16 && end.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
+    name.rsplit_once('-').is_some_and(|(_, suffix)| {
+        suffix.len() == 16 && suffix.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
     })
 }
 
@@ -55,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_the_store_can_spell_stays_as_it_is() {
+    fn valid_host_name_is_unchanged() {
         for name in ["deploy", "kube-scheduler", "a.b-c--d.9"] {
-            assert_eq!(spelled(name), name);
+            assert_eq!(encode_name(name), name);
         }
     }
 
     #[test]
-    fn all_others_are_told_apart_and_can_be_read() {
+    fn other_names_stay_distinct_and_readable() {
         let long = "x".repeat(512);
         let names = [
             "deploy:prod",
@@ -81,14 +81,17 @@ mod tests {
             " a",
             "a ",
         ];
-        let mut seen: Vec<String> = names.iter().map(|name| spelled(name)).collect();
-        assert!(seen[0].starts_with("deploy-prod-"), "{}", seen[0]);
-        for (name, spelled) in names.iter().zip(&seen) {
-            assert!(spelled.len() <= LONGEST && spelled != name && has_hash(spelled), "{spelled}");
-            assert!(spelled.starts_with(|c: char| c.is_ascii_alphanumeric()), "{spelled}");
+        let mut all: Vec<String> = names.iter().map(|name| encode_name(name)).collect();
+        assert!(all[0].starts_with("deploy-prod-"), "{}", all[0]);
+        for (name, encoded) in names.iter().zip(&all) {
+            assert!(
+                encoded.len() <= MAX_NAME_LEN && encoded != name && has_hash(encoded),
+                "{encoded}"
+            );
+            assert!(encoded.starts_with(|c: char| c.is_ascii_alphanumeric()), "{encoded}");
         }
-        seen.sort();
-        seen.dedup();
-        assert_eq!(seen.len(), names.len());
+        all.sort();
+        all.dedup();
+        assert_eq!(all.len(), names.len());
     }
 }

@@ -9,22 +9,22 @@ use std::time::Duration;
 /// Opens the first store. Called again after a failure.
 pub(crate) type OpenFirst = Box<dyn Fn(Context) -> Answer<Arc<dyn Engine>> + Send + Sync>;
 
-pub(crate) struct Parts {
+pub(crate) struct FallbackParams {
     /// The first store's address without secrets. It must be the same for all clients.
     pub(crate) first_name: Arc<str>,
     pub(crate) open_first: OpenFirst,
     pub(crate) timing: Timing,
-    pub(crate) spans: Spans,
+    pub(crate) timeouts: Timeouts,
     /// Which processes can share the locks of the first store.
     pub(crate) reach: Reach,
     /// True if the fallback is in-memory locks, without the access protocol.
-    pub(crate) alone: bool,
+    pub(crate) local_unsafe: bool,
 }
 
-impl Parts {
+impl FallbackParams {
     /// Rejects a second store that is not shared by the same processes as the first.
     pub(super) fn check_reach(&self, second: Capabilities) -> Result<(), Error> {
-        if self.alone || second.reach == self.reach {
+        if self.local_unsafe || second.reach == self.reach {
             return Ok(());
         }
         let (first, second) = (self.first_name.split(':').next().unwrap_or_default(), second.name);
@@ -36,38 +36,38 @@ impl Parts {
 
 /// All durations derive from that of the access lease, so that tests can shorten them together.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spans {
+pub(crate) struct Timeouts {
     pub(super) access_lease: Duration,
 }
 
-impl Spans {
-    pub(crate) const DEFAULT: Spans = Spans { access_lease: Duration::from_secs(60) };
+impl Timeouts {
+    pub(crate) const DEFAULT: Timeouts = Timeouts { access_lease: Duration::from_secs(60) };
 
-    pub(crate) fn new(access_lease: Duration) -> Spans {
-        Spans { access_lease }
+    pub(crate) fn new(access_lease: Duration) -> Timeouts {
+        Timeouts { access_lease }
     }
 
     /// Also how long the process keeps its access lease after its last lock.
-    pub(super) fn renewal(self) -> Duration {
+    pub(super) fn renew_interval(self) -> Duration {
         self.access_lease / 4
     }
 
     /// How long the first store must keep failing before it counts as down.
-    pub(super) fn patience(self) -> Duration {
+    pub(super) fn failure_timeout(self) -> Duration {
         self.access_lease / 30
     }
 
-    pub(super) fn look(self) -> Duration {
+    pub(super) fn probe_interval(self) -> Duration {
         self.access_lease / 60
     }
 
     /// How long the first store must respond before a failback, and the interval between failbacks.
-    pub(super) fn settled(self) -> Duration {
+    pub(super) fn recovery_period(self) -> Duration {
         self.access_lease
     }
 
     /// How long a failback may delay new claims.
-    pub(super) fn pause(self) -> Duration {
+    pub(super) fn failback_window(self) -> Duration {
         (self.access_lease / 30).max(Duration::from_secs(1))
     }
 }

@@ -2,29 +2,33 @@
 //!
 //! While the record has the version that this client wrote, one round trip renews or releases it.
 
-use super::store::ZERO;
+use super::store::TIME_ZERO;
 use leasehold_core::Instant;
 use leasehold_core::table::{Outcome, Record, RenewRequest, Tokens};
 use leasehold_core::{RenewReply, Renewed};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Alone {
+pub(crate) struct UncontendedHold {
     /// The version that this client wrote.
     pub(super) version: u64,
     /// Its times count from [`TIME_ZERO`].
     record: Record,
     /// When the write was sent, by this client's clock. The store executed it later.
-    sent: Instant,
+    sent_at: Instant,
     /// The duration of the lease, counted from `sent_at`.
     pub(super) ttl: Duration,
 }
 
-impl Alone {
+impl UncontendedHold {
     /// Caches a successful write. The times in `text` count from that write.
-    pub(super) fn new(text: &str, version: u64, (sent, ttl): (Instant, Duration)) -> Option<Alone> {
-        let record = Record::read(text, ZERO, version).ok()?;
-        Some(Alone { version, record, sent, ttl })
+    pub(super) fn new(
+        text: &str,
+        version: u64,
+        (sent_at, ttl): (Instant, Duration),
+    ) -> Option<UncontendedHold> {
+        let record = Record::read(text, TIME_ZERO, version).ok()?;
+        Some(UncontendedHold { version, record, sent_at, ttl })
     }
 
     /// Returns the renewed record, and the instant that its times count from. `None` if the lease
@@ -34,7 +38,7 @@ impl Alone {
         now: Instant,
         request: &RenewRequest,
     ) -> Option<(Record, Instant, Renewed)> {
-        let now = ZERO + now.since(self.sent);
+        let now = TIME_ZERO + now.since(self.sent_at);
         let mut record = self.record.clone();
         let Outcome { reply, .. } = record.renew(now, request, &mut Tokens::of_next_write());
         match reply {

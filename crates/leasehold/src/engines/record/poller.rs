@@ -1,0 +1,167 @@
+//! Polls the records in which this client waits, in stores that cannot notify it.
+
+use super::locks::Locks;
+use super::store::{Polling, RecordStore, Stored};
+use super::text;
+use crate::engine::Event;
+use crate::world::Unpoisoned;
+use futures_util::future::{Either, select};
+use leasehold_core::{ClaimId, Instant, ResourceName};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Poller {
+    records: Mutex<BTreeMap<ResourceName, PolledRecord>>,
+    /// True while [`Poller::run`] is running. Only changed while `records` is locked.
+    is_running: AtomicBool,
+    waiter_added: Notify,
+}
+
+/// A record as of its last poll.
+#[derive(Debug)]
+struct PolledRecord {
+    version: u64,
+    cooldowns: usize,
+    waiters: Vec<ClaimId>,
+    /// The queue position of the first of these waiters.
+    position: Option<usize>,
+    interval: Duration,
+    due: Instant,
+}
+
+impl Poller {
+    /// Returns true if the caller must start [`Poller::run`].
+    pub(super) fn add_waiter(&self, claim: ClaimId, name: &ResourceName) -> bool {
+        let mut records = self.records.locked();
+        let must_start = !self.is_running.swap(true, Ordering::Relaxed);
+        let new = || PolledRecord {
+            version: 0,
+            cooldowns: 0,
+            waiters: Vec::new(),
+            position: None,
+            interval: MIN_POLL_INTERVAL,
+            due: Instant::from_nanos(0),
+        };
+        let entry = records.entry(name.clone()).or_insert_with(new);
+        if !entry.waiters.contains(&claim) {
+            entry.waiters.push(claim);
+            // The claim may have been granted before it was added here.
+            (entry.version, entry.due) = (0, Instant::from_nanos(0));
+            self.waiter_added.notify_one();
+        }
+        must_start
+    }
+
+    pub(super) fn remove_waiter(&self, claim: ClaimId) {
+        self.records.locked().retain(|_, entry| {
+            entry.waiters.retain(|waiter| *waiter != claim);
+            !entry.waiters.is_empty()
+        });
+    }
+
+    /// Returns false once no claim waits. The next waiter then starts [`Poller::run`] again.
+    fn keep_running(&self) -> bool {
+        let records = self.records.locked();
+        self.is_running.store(!records.is_empty(), Ordering::Relaxed);
+        !records.is_empty()
+    }
+
+    /// Polls until no claim waits.
+    pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>) {
+        while self.keep_running() {
+            let now = locks.runtime.now();
+            let due: Vec<(ResourceName, u64)> = {
+                let mut records = self.records.locked();
+                let due = records.iter_mut().filter(|(_, entry)| entry.due <= now);
+                due.map(|(name, entry)| {
+                    entry.due = now + entry.interval;
+                    // A client of another engine may hold the lock for a long time.
+                    if S::POLLING.backoff || entry.version == Stored::FOREIGN_VERSION {
+                        entry.interval = S::POLLING.max.min(entry.interval * 2);
+                    }
+                    (name.clone(), entry.version)
+                })
+                .collect()
+            };
+            if !due.is_empty() {
+                // Ignore errors: the waiters' own requests report them.
+                let changed =
+                    locks.runtime.until(now + S::POLLING.max, locks.store.load_changed(&due)).await;
+                for (name, stored) in changed.and_then(Result::ok).unwrap_or_default() {
+                    let claims = self.on_change(&name, &stored, S::POLLING);
+                    claims
+                        .into_iter()
+                        .for_each(|claim| locks.claims.events.send(Event::AskAgain(claim)));
+                }
+            }
+            self.wait_for_next_poll(locks).await;
+        }
+    }
+
+    /// Waits until a poll is due, a waiter is added, or the store reports a change.
+    async fn wait_for_next_poll<S: RecordStore>(&self, locks: &Locks<S>) {
+        let due = self.records.locked().values().map(|entry| entry.due).min();
+        let earliest = locks.runtime.now() + MIN_POLL_INTERVAL;
+        let due = async {
+            locks.runtime.sleep_until(earliest).await;
+            locks.runtime.until(due.unwrap_or(earliest), self.waiter_added.notified()).await;
+        };
+        if let Either::Left(_) = select(pin!(locks.store.wait_for_push()), pin!(due)).await {
+            self.records.locked().values_mut().for_each(|entry| entry.due = Instant::from_nanos(0));
+        }
+    }
+
+    /// Returns the claims that must repeat their request: those that are no longer queued, and the
+    /// one that needs to know when a new cooldown ends.
+    fn on_change(&self, name: &ResourceName, stored: &Stored, polling: Polling) -> Vec<ClaimId> {
+        let mut records = self.records.locked();
+        let Some(entry) = records.get_mut(name) else { return Vec::new() };
+        if stored.blocker.is_some() {
+            (entry.version, entry.interval) = (stored.version, polling.base);
+            return Vec::new();
+        }
+        let Ok(record) = text::read(stored) else { return Vec::new() };
+        let queue = record.view(stored.now).waiters;
+        entry.version = stored.version;
+        let position_of = |claim: &ClaimId| queue.iter().position(|waiter| waiter.claim == *claim);
+        let first = entry.waiters.iter().filter_map(position_of).min();
+        // A renewal brings no waiter closer to its turn.
+        let is_unchanged =
+            first.is_some() && first == std::mem::replace(&mut entry.position, first);
+        if !(polling.backoff && is_unchanged) {
+            let rank = u32::try_from(first.unwrap_or(0) + 1).unwrap_or(u32::MAX);
+            entry.interval = polling.max.min(polling.base * rank);
+        }
+        let cooldowns = record.cooldowns();
+        let has_new_cooldown = cooldowns > std::mem::replace(&mut entry.cooldowns, cooldowns);
+        let next_up = cooldowns.checked_sub(1).filter(|_| has_new_cooldown);
+        let must_retry =
+            |claim: &&ClaimId| position_of(claim).is_none_or(|index| Some(index) == next_up);
+        entry.waiters.iter().filter(must_retry).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_task_polls_when_last_waiter_is_replaced() {
+        let (poller, name) = (Poller::default(), ResourceName::new("a").unwrap());
+        let [one, two, three] = [1, 2, 3].map(|number| ClaimId::new(1, number));
+        assert!(poller.add_waiter(one, &name));
+        poller.remove_waiter(one);
+        assert!(!poller.add_waiter(two, &name), "the first task is still running");
+        assert!(poller.keep_running());
+        poller.remove_waiter(two);
+        assert!(!poller.keep_running());
+        assert!(poller.add_waiter(three, &name));
+    }
+}
