@@ -131,7 +131,7 @@ async fn check_store(url: &str, world: &World, read_only: bool) -> Result<Vec<Fi
         return Ok(findings);
     }
     #[cfg(feature = "sqlite")]
-    let stand_in = crate::engines::sqlite::diagnose::StandIn::if_absent(url)?;
+    let stand_in = crate::engines::sqlite::diagnose::TempDatabase::if_absent(url)?;
     #[cfg(feature = "sqlite")]
     let url = stand_in.as_ref().map_or(url, |stand_in| stand_in.url());
     match lifecycle::run_checks(url, world).await {

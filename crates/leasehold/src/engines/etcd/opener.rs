@@ -1,7 +1,7 @@
 //! Opens connections to the servers of a URL.
 
 use super::messages::{WatchEvent, WatchResponse};
-use super::session::{EtcdChannel, Session, cause, explain};
+use super::session::{EtcdChannel, Session, status_cause, to_error};
 use super::write_number;
 use crate::engines::record::link::{IoTask, Opener};
 use crate::engines::record::servers::{Servers, host_and_port};
@@ -24,13 +24,13 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Endpoint, Uri};
 
 /// Adds TLS to an endpoint, for a server with this name.
-type Encrypt = Box<dyn Fn(Endpoint, &str) -> Result<Endpoint, Error> + Send + Sync>;
+type AddTls = Box<dyn Fn(Endpoint, &str) -> Result<Endpoint, Error> + Send + Sync>;
 
 /// Connects to the first server that responds.
 pub(super) struct EtcdOpener {
     servers: Servers,
     scheme: &'static str,
-    encrypt: Encrypt,
+    add_tls: AddTls,
     inbox: String,
     claims: Claims,
     world: World,
@@ -45,22 +45,22 @@ pub(super) struct WatchedInbox {
 impl EtcdOpener {
     /// Validates the URL. Fails with `Config` if it is invalid.
     pub(super) fn new(
-        own: &StoreUrl,
+        url: &StoreUrl,
         credentials: CredentialSource,
         WatchedInbox { key: inbox, claims }: WatchedInbox,
         world: &World,
     ) -> Result<EtcdOpener, Error> {
-        let servers = Servers::from_url(own, 2379, credentials)
+        let servers = Servers::from_url(url, 2379, credentials)
             .filter(|servers| servers.path.is_empty())
-            .ok_or_else(unreadable)?;
-        own.reject_unknown("prefix, tls, ca, cert and key")?;
-        let encrypted = own.wants_tls(false)?;
-        let (scheme, encrypt): (_, Encrypt) = if encrypted {
-            ("https", with_tls(own)?)
+            .ok_or_else(invalid_url)?;
+        url.reject_unknown("prefix, tls, ca, cert and key")?;
+        let encrypted = url.wants_tls(false)?;
+        let (scheme, add_tls): (_, AddTls) = if encrypted {
+            ("https", tls_setup(url)?)
         } else {
             ("http", Box::new(|endpoint, _| Ok(endpoint)))
         };
-        let opener = EtcdOpener { servers, scheme, encrypt, inbox, claims, world: world.clone() };
+        let opener = EtcdOpener { servers, scheme, add_tls, inbox, claims, world: world.clone() };
         for host in &opener.servers.hosts {
             opener.endpoint(host, host)?;
         }
@@ -69,11 +69,11 @@ impl EtcdOpener {
 
     /// Returns the endpoint of the server `host` at one of its addresses.
     fn endpoint(&self, host: &str, address: &str) -> Result<Endpoint, Error> {
-        let uri = |place: &str| format!("{}://{place}", self.scheme);
+        let uri = |authority: &str| format!("{}://{authority}", self.scheme);
         let endpoint = Endpoint::from_shared(uri(address))
-            .map_err(|_| unreadable())?
-            .origin(uri(host).parse().map_err(|_| unreadable())?);
-        (self.encrypt)(endpoint, host_and_port(host).0)
+            .map_err(|_| invalid_url())?
+            .origin(uri(host).parse().map_err(|_| invalid_url())?);
+        (self.add_tls)(endpoint, host_and_port(host).0)
     }
 
     /// Connects to the first of a server's addresses that responds.
@@ -82,29 +82,29 @@ impl EtcdOpener {
         let addresses =
             dial::resolve(name, port).await.map_err(|error| dial::connect_error(host, error))?;
         let attempts = addresses.into_iter().map(|address| self.open_at(host, address));
-        let none = || Err(Error::unavailable(format!("the host {name} has no address")));
-        dial::first_success(&self.world, attempts).await.unwrap_or_else(none)
+        let no_address = || Err(Error::unavailable(format!("the host {name} has no address")));
+        dial::first_success(&self.world, attempts).await.unwrap_or_else(no_address)
     }
 
     async fn open_at(&self, host: &str, address: SocketAddr) -> Result<(Session, IoTask), Error> {
         let server = self.endpoint(host, &address.to_string())?;
-        let unreachable = |error: tonic::transport::Error| {
+        let dial_error = |error: tonic::transport::Error| {
             #[cfg(feature = "tls")]
             if self.scheme == "https"
-                && let Some(failed) = crate::net::tls::handshake_error(host, "etcd://", &error)
+                && let Some(tls_error) = crate::net::tls::handshake_error(host, "etcd://", &error)
             {
-                return failed;
+                return tls_error;
             }
             dial::connect_error(host, dial::root_cause(&error))
         };
-        let channel = server.connect_with_connector(Dialer(address)).await.map_err(unreachable)?;
+        let channel = server.connect_with_connector(Dialer(address)).await.map_err(dial_error)?;
         let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
-        let session = opened.map_err(|status| unopened(host, status))?;
+        let session = opened.map_err(|status| handshake_error(host, status))?;
         let mut events =
-            session.watch(&self.inbox).await.map_err(|status| unopened(host, status))?;
-        let (claims, ended) = (self.claims.clone(), session.ended().drop_guard());
+            session.watch(&self.inbox).await.map_err(|status| handshake_error(host, status))?;
+        let (claims, close_guard) = (self.claims.clone(), session.close_token().drop_guard());
         let work = Box::pin(async move {
-            let _ended = ended;
+            let _close_guard = close_guard;
             while let Ok(Some(WatchResponse { canceled: false, events, .. })) =
                 events.message().await
             {
@@ -121,10 +121,10 @@ impl EtcdOpener {
         let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
         let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
             .await
-            .map_err(explain)?;
-        let (claims, ended) = (self.claims.clone(), session.ended().drop_guard());
+            .map_err(to_error)?;
+        let (claims, ended) = (self.claims.clone(), session.close_token().drop_guard());
         let work = Box::pin(async move {
-            let _ended = ended;
+            let _close_guard = ended;
             while let Some(message) = stream.recv().await {
                 let response: WatchResponse = prost::Message::decode(&*message).unwrap_or_default();
                 deliver(&claims, response.events);
@@ -167,7 +167,7 @@ impl Opener for EtcdOpener {
         if let Some(pool) = SimulatedPool::new() {
             return self.open_simulated(pool).await;
         }
-        let open = |which: usize| self.open_server(&self.servers.hosts[which]);
+        let open = |index: usize| self.open_server(&self.servers.hosts[index]);
         self.servers.login.source.on_login(self.servers.open_first(&self.world, open).await)
     }
 
@@ -178,28 +178,28 @@ impl Opener for EtcdOpener {
 
 /// Converts an error of the first requests on a connection. If the connection breaks this early,
 /// the port usually belongs to another service: any server accepts before it reads the request.
-fn unopened(host: &str, status: Status) -> Error {
+fn handshake_error(host: &str, status: Status) -> Error {
     if std::error::Error::source(&status).is_none() {
-        return explain(status).with_server(host);
+        return to_error(status).with_server(host);
     }
-    let why = "closed the connection before etcd responded: check the port (usually 2379), and whether it expects TLS";
-    Error::unavailable(format!("{host} {why}")).caused_by(cause(&status))
+    let message = "closed the connection before etcd responded: check the port (usually 2379), and whether it expects TLS";
+    Error::unavailable(format!("{host} {message}")).caused_by(status_cause(&status))
 }
 
 /// The error never repeats the URL, since it may hold a password.
-fn unreadable() -> Error {
+fn invalid_url() -> Error {
     Error::config(
         "the URL cannot be read: write etcd://HOST:PORT,HOST:PORT or etcd://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25",
     )
 }
 
 #[cfg(feature = "tls")]
-fn with_tls(own: &StoreUrl) -> Result<Encrypt, Error> {
+fn tls_setup(url: &StoreUrl) -> Result<AddTls, Error> {
     use crate::net::tls::{build_verifier, read_file};
     use tonic::transport::{ClientTlsConfig, Identity};
-    let verifier = build_verifier(own.ca_file().into(), own.verify, None)?;
+    let verifier = build_verifier(url.ca_file().into(), url.verify, None)?;
     let mut config = ClientTlsConfig::new();
-    if let Some((certificate, key)) = own.get("cert").zip(own.get("key")) {
+    if let Some((certificate, key)) = url.get("cert").zip(url.get("key")) {
         let (certificate, key) =
             (read_file("certificates", certificate)?, read_file("private key", key)?);
         config = config.identity(Identity::from_pem(certificate, key));
@@ -214,6 +214,6 @@ fn with_tls(own: &StoreUrl) -> Result<Encrypt, Error> {
 }
 
 #[cfg(not(feature = "tls"))]
-fn with_tls(_: &StoreUrl) -> Result<Encrypt, Error> {
+fn tls_setup(_: &StoreUrl) -> Result<AddTls, Error> {
     Err(Error::unsupported("TLS needs the feature tls, which this build lacks"))
 }

@@ -26,7 +26,7 @@ pub(super) struct Session {
     login: Login,
     token: Mutex<AuthToken>,
     /// Cancelled when the connection closes, which fails all pending requests.
-    ended: CancellationToken,
+    closed: CancellationToken,
 }
 
 pub(super) enum EtcdChannel {
@@ -39,14 +39,14 @@ impl Session {
     /// Logs in, if the URL has a user.
     pub(super) async fn new(channel: EtcdChannel, login: Login) -> Result<Session, Status> {
         let session =
-            Session { channel, login, token: Mutex::default(), ended: CancellationToken::new() };
+            Session { channel, login, token: Mutex::default(), closed: CancellationToken::new() };
         *session.token.lock().await = session.log_in().await?;
         Ok(session)
     }
 
     /// Returns the token whose cancellation closes the session.
-    pub(super) fn ended(&self) -> CancellationToken {
-        self.ended.clone()
+    pub(super) fn close_token(&self) -> CancellationToken {
+        self.closed.clone()
     }
 
     async fn log_in(&self) -> Result<AuthToken, Status> {
@@ -64,11 +64,12 @@ impl Session {
     /// A new password invalidates the token at once, perhaps before the provider has the password.
     async fn log_in_again(&self) -> Result<AuthToken, Status> {
         let token = self.log_in().await;
-        let judged = self.login.source.on_login(token.clone().map_err(explain));
+        let classified = self.login.source.on_login(token.clone().map_err(to_error));
         token.map_err(|status| {
-            let is_refusal = explain(status.clone()).kind() == ErrorKind::Permission;
-            let may_pass = judged.is_err_and(|error| error.kind() == ErrorKind::Unavailable);
-            if is_refusal && may_pass {
+            let is_rejected = to_error(status.clone()).kind() == ErrorKind::Permission;
+            let is_transient =
+                classified.is_err_and(|error| error.kind() == ErrorKind::Unavailable);
+            if is_rejected && is_transient {
                 Status::failed_precondition(status.message())
             } else {
                 status
@@ -84,8 +85,8 @@ impl Session {
         R: Message + Default + 'static,
     {
         let token = self.token.lock().await.clone();
-        match self.send(method, signed(request.clone(), &token)).await {
-            Err(status) if self.login.is_set() && is_expired(&status) => {}
+        match self.send(method, with_token(request.clone(), &token)).await {
+            Err(status) if self.login.is_set() && is_token_expired(&status) => {}
             reply => return reply,
         }
         let mut current = self.token.lock().await;
@@ -94,7 +95,7 @@ impl Session {
         }
         let token = current.clone();
         drop(current);
-        self.send(method, signed(request, &token)).await
+        self.send(method, with_token(request, &token)).await
     }
 
     async fn send<Q, R>(&self, method: &'static str, request: Request<Q>) -> Result<R, Status>
@@ -105,7 +106,7 @@ impl Session {
         #[cfg(feature = "_simulation")]
         if let EtcdChannel::Simulated(pool) = self.channel {
             let response = pool.call(method, request.get_ref().encode_to_vec());
-            let response = self.ended.run_until_cancelled(response).await;
+            let response = self.closed.run_until_cancelled(response).await;
             let response = response.unwrap_or_else(|| Err(io::ErrorKind::ConnectionReset.into()));
             let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
             return match response.status {
@@ -119,7 +120,7 @@ impl Session {
         }
         let mut grpc = self.ready().await?;
         let reply = grpc.unary(request, PathAndQuery::from_static(method), ProstCodec::default());
-        let reply = self.ended.run_until_cancelled(reply).await;
+        let reply = self.closed.run_until_cancelled(reply).await;
         reply
             .ok_or_else(|| Status::unavailable("the connection was lost"))?
             .map(tonic::Response::into_inner)
@@ -140,7 +141,7 @@ impl Session {
 
     pub(super) async fn watch(&self, key: &str) -> Result<Streaming<WatchResponse>, Status> {
         let create = Some(RangeRequest { key: key.into(), range_end: Vec::new() });
-        let mut request = signed(
+        let mut request = with_token(
             stream::iter([WatchRequest { create }]).chain(stream::pending()),
             &*self.token.lock().await,
         );
@@ -158,7 +159,7 @@ impl Session {
     }
 }
 
-fn signed<Q>(request: Q, token: &AuthToken) -> Request<Q> {
+fn with_token<Q>(request: Q, token: &AuthToken) -> Request<Q> {
     let mut request = Request::new(request);
     if let Some(token) = token {
         request.metadata_mut().insert("token", token.clone());
@@ -167,26 +168,26 @@ fn signed<Q>(request: Q, token: &AuthToken) -> Request<Q> {
 }
 
 /// True if a new token is needed: the old one has expired, or permissions have changed.
-fn is_expired(status: &Status) -> bool {
+fn is_token_expired(status: &Status) -> bool {
     ["invalid auth token", "revision of auth store is old"]
         .iter()
         .any(|text| status.message().contains(text))
 }
 
-pub(super) fn explain(status: Status) -> Error {
-    let has = |text| status.message().contains(text);
-    let told = match status.code() {
+pub(super) fn to_error(status: Status) -> Error {
+    let mentions = |text| status.message().contains(text);
+    let error = match status.code() {
         Code::PermissionDenied => Error::permission(
             "the user has no permission to read and write the keys that begin with the prefix",
         ),
         Code::Unauthenticated => Error::permission("the server refuses this user or password"),
-        Code::InvalidArgument if has("authentication failed") => {
+        Code::InvalidArgument if mentions("authentication failed") => {
             Error::permission("the server refuses this user or password")
         }
-        Code::InvalidArgument if has("user name is empty") => {
+        Code::InvalidArgument if mentions("user name is empty") => {
             Error::permission("the server asks for a user, and the URL has none")
         }
-        Code::ResourceExhausted if has("space exceeded") => Error::unavailable(
+        Code::ResourceExhausted if mentions("space exceeded") => Error::unavailable(
             "the server has no space left: compact and defragment it, then run etcdctl alarm disarm",
         ),
         Code::Aborted => Error::unavailable("the connection was lost"),
@@ -196,11 +197,11 @@ pub(super) fn explain(status: Status) -> Error {
         Code::InvalidArgument => Error::unexpected_reply("the server rejected the request"),
         _ => Error::unavailable("the server did not answer").maybe_done(),
     };
-    told.caused_by(cause(&status))
+    error.caused_by(status_cause(&status))
 }
 
 /// Returns the cause of a status, whose own `Display` would show Rust type names.
-pub(super) fn cause(status: &Status) -> io::Error {
+pub(super) fn status_cause(status: &Status) -> io::Error {
     match std::error::Error::source(status) {
         Some(source) => dial::root_cause(source),
         None => io::Error::other(status.message().to_owned()),

@@ -6,7 +6,7 @@
 //! client revokes a timer or keeps it alive.
 
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
-use super::{Etcd, SPARE, grant, lease_state, put};
+use super::{Etcd, RETENTION_MARGIN, grant_lease, put, time_to_live};
 use crate::engines::record::leases;
 use crate::engines::record::stamps::{self, Stamp};
 use crate::engines::record::store::{Stored, TIME_ZERO};
@@ -30,10 +30,10 @@ impl TimerBudget {
     }
 
     /// Allows 16 requests, and one more every 10 s.
-    fn spend(&self, now: Instant) -> bool {
+    fn try_spend(&self, now: Instant) -> bool {
         let allowed = 16 + now.since(self.started).as_secs() / 10;
-        let more = |spent| (spent < allowed).then_some(spent + 1);
-        self.spent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let increment = |spent| (spent < allowed).then_some(spent + 1);
+        self.spent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 }
 
@@ -57,13 +57,14 @@ impl Etcd {
         let delay = record.holds.iter().map(|hold| hold.lock_delay).max().unwrap_or_default();
         let ends = record.leases().map(|(lease, _, end)| (lease, *end));
         let ends: Vec<_> = ends.filter(|(lease, _)| unstamped.contains(lease)).collect();
-        let last = ends.iter().map(|(_, end)| *end).max();
-        let Some(last) = last.filter(|_| self.timers.spend(self.world.now())) else {
+        let last_end = ends.iter().map(|(_, end)| *end).max();
+        let Some(last_end) = last_end.filter(|_| self.timers.try_spend(self.world.now())) else {
             return Ok(None);
         };
         // Safe: the times in `text` count from before this request, and the timer starts after it.
-        let ttl = Duration::from_secs((last.since(TIME_ZERO) + delay + SPARE).as_secs());
-        let id = grant(&*self.link.session().await?, ttl.as_secs().cast_signed()).await?.id;
+        let ttl =
+            Duration::from_secs((last_end.since(TIME_ZERO) + delay + RETENTION_MARGIN).as_secs());
+        let id = grant_lease(&*self.link.session().await?, ttl.as_secs().cast_signed()).await?.id;
         for (lease, end) in ends {
             stamps::write(text, lease, Stamp::Timer { id, early: (TIME_ZERO + ttl).since(end) });
         }
@@ -71,25 +72,28 @@ impl Etcd {
     }
 
     /// Measures the leases in a record that is attached to the etcd lease `record_lease`.
-    pub(super) async fn measured(
+    pub(super) async fn measure_leases(
         &self,
         name: &ResourceName,
         stored: Stored,
-        attached: i64,
+        record_lease: i64,
     ) -> Stored {
-        let unknown =
+        let new_stamps =
             stamps::read(&stored.text).filter(|(lease, _)| !self.leases.has_measured(name, lease));
-        let ids: BTreeSet<i64> = unknown
+        let ids: BTreeSet<i64> = new_stamps
             .filter_map(
                 |(_, stamp)| if let Stamp::Timer { id, .. } = stamp { Some(id) } else { None },
             )
             .collect();
-        let timers = ids.into_iter().map(|id| async move { Some((id, self.timer_end(id).await?)) });
+        let timers =
+            ids.into_iter().map(|id| async move { Some((id, self.timer_expiry(id).await?)) });
         // The record's own etcd lease outlasts all its holders. For a mutex it is never replaced
         // while the holder is dead, so it need not be queried.
         let is_shared = !stored.text.starts_with("1 1\n");
-        let asks = is_shared && !self.leases.has_seen(name) && self.timers.spend(self.world.now());
-        let record_end = async { if asks { self.lease_end(attached).await? } else { None } };
+        let should_query =
+            is_shared && !self.leases.has_seen(name) && self.timers.try_spend(self.world.now());
+        let record_end =
+            async { if should_query { self.lease_expiry(record_lease).await? } else { None } };
         let (timers, record_end) = join(join_all(timers), record_end).await;
         let timers: Vec<(i64, Instant)> = timers.into_iter().flatten().collect();
         let stored = Stored { now: leases::now(&self.world), ..stored };
@@ -104,21 +108,22 @@ impl Etcd {
     }
 
     /// Returns the latest time at which a timer expires, or `None` if that is unknown.
-    async fn timer_end(&self, id: i64) -> Option<Instant> {
-        if let Some(end) = self.lease_end(id).await? {
+    async fn timer_expiry(&self, id: i64) -> Option<Instant> {
+        if let Some(end) = self.lease_expiry(id).await? {
             return Some(end);
         }
         // A lagging leader may not know a new etcd lease, but a read of its key is never stale.
         let key = RangeRequest { key: self.timer_key(id).into(), range_end: Vec::new() };
-        self.read(key).await.ok()?.0.is_empty().then(|| leases::now(&self.world))
+        self.read_range(key).await.ok()?.0.is_empty().then(|| leases::now(&self.world))
     }
 
     /// Returns the latest time at which an etcd lease expires; `Some(None)` if it does not exist.
-    async fn lease_end(&self, id: i64) -> Option<Option<Instant>> {
+    async fn lease_expiry(&self, id: i64) -> Option<Option<Instant>> {
         let session = self.link.session().await.ok()?;
-        let state = lease_state(&session, LeaseRequest { id, keys: false }).await.ok()?;
+        let state = time_to_live(&session, LeaseRequest { id, keys: false }).await.ok()?;
         // The server rounds the remaining time down to whole seconds.
-        let left = u64::try_from(state.ttl).ok().map(|left| Duration::from_secs(left + 1));
-        Some(left.map(|left| leases::now(&self.world) + left))
+        let remaining =
+            u64::try_from(state.ttl).ok().map(|remaining| Duration::from_secs(remaining + 1));
+        Some(remaining.map(|remaining| leases::now(&self.world) + remaining))
     }
 }

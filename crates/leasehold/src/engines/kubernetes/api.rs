@@ -1,7 +1,7 @@
 //! Sends requests to an API server and converts its error responses.
 
 use super::cluster::Cluster;
-use super::credentials::{Proof, Secret};
+use super::credentials::{RequestAuth, Secret};
 use crate::error::Error;
 use crate::net::http::{self, Http};
 use crate::net::tls::{self, Pem};
@@ -21,7 +21,7 @@ pub(super) struct Api {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum ApiReply {
+pub(super) enum ApiResponse {
     Done(Value),
     /// The object does not exist.
     Missing,
@@ -36,8 +36,8 @@ impl Api {
         Ok(Api { http, cluster, certificate: Mutex::default() })
     }
 
-    pub(super) fn leases(&self, rest: &str) -> String {
-        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.cluster.namespace)
+    pub(super) fn leases_path(&self, suffix: &str) -> String {
+        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{suffix}", self.cluster.namespace)
     }
 
     /// Sends a request and parses the response.
@@ -46,27 +46,27 @@ impl Api {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<ApiReply, Error> {
-        let response = self.open(method, path, body).await?;
+    ) -> Result<ApiResponse, Error> {
+        let response = self.request(method, path, body).await?;
         let status = response.status();
-        let lost = |error: reqwest::Error| self.http.request_error(self.place(), &error);
-        let text = response.bytes().await.map_err(lost)?;
-        let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
+        let read_error = |error: reqwest::Error| self.http.request_error(self.authority(), &error);
+        let text = response.bytes().await.map_err(read_error)?;
+        let json: Value = serde_json::from_slice(&text).unwrap_or_default();
         match status {
             // An empty result would read as a free lock.
-            _ if status.is_success() && !answer.is_object() => {
+            _ if status.is_success() && !json.is_object() => {
                 Err(Error::unexpected_reply("the server's response is not JSON")
-                    .with_server(self.place()))
+                    .with_server(self.authority()))
             }
-            _ if status.is_success() => Ok(ApiReply::Done(answer)),
-            StatusCode::NOT_FOUND => Ok(ApiReply::Missing),
-            StatusCode::CONFLICT => Ok(ApiReply::Conflict),
-            _ => Err(self.refusal(status, &answer)),
+            _ if status.is_success() => Ok(ApiResponse::Done(json)),
+            StatusCode::NOT_FOUND => Ok(ApiResponse::Missing),
+            StatusCode::CONFLICT => Ok(ApiResponse::Conflict),
+            _ => Err(self.status_error(status, &json)),
         }
     }
 
     /// Sends a request, and repeats it with new credentials if the old ones are rejected.
-    pub(super) async fn open(
+    pub(super) async fn request(
         &self,
         method: Method,
         path: &str,
@@ -74,7 +74,9 @@ impl Api {
     ) -> Result<Response, Error> {
         let response = self.send(method.clone(), path, body).await?;
         // Safe to repeat: an unauthorized request was not executed.
-        if response.status() == StatusCode::UNAUTHORIZED && self.cluster.credentials.renew().await {
+        if response.status() == StatusCode::UNAUTHORIZED
+            && self.cluster.credentials.invalidate().await
+        {
             return self.send(method, path, body).await;
         }
         Ok(response)
@@ -86,13 +88,13 @@ impl Api {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, Error> {
-        let Proof { authorization, certificate } =
-            self.cluster.credentials.proof(self.http.world()).await?;
+        let RequestAuth { authorization, certificate } =
+            self.cluster.credentials.current(self.http.world()).await?;
         if let Some((certificate, key)) = certificate {
-            self.show(certificate, &key)?;
+            self.use_certificate(certificate, &key)?;
         }
         // A merge patch changes only the fields that it names.
-        let kind = match method {
+        let content_type = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
@@ -104,42 +106,43 @@ impl Api {
         headers.clone_from(&self.cluster.headers);
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(Secret(authorization)) = authorization {
-            let unusable = |_| Error::permission("the token is not a valid HTTP header value");
-            let mut bearer = HeaderValue::from_str(&authorization).map_err(unusable)?;
+            let invalid = |_| Error::permission("the token is not a valid HTTP header value");
+            let mut bearer = HeaderValue::from_str(&authorization).map_err(invalid)?;
             bearer.set_sensitive(true);
             headers.insert(AUTHORIZATION, bearer);
         }
         if let Some(body) = body {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
             *request.body_mut() = Some(body.to_string().into());
         }
         let sent = self.http.client()?.execute(request).await;
-        let response = sent.map_err(|error| self.http.request_error(self.place(), &*error))?;
+        let response = sent.map_err(|error| self.http.request_error(self.authority(), &*error))?;
         self.http.on_response(response.status(), response.headers());
         Ok(response)
     }
 
     /// Switches to the client certificate from an exec plugin, unless it is already in use.
-    fn show(&self, certificate: Secret, key: &Secret) -> Result<(), Error> {
-        let mut shown = self.certificate.locked();
-        if shown.as_ref() != Some(&certificate) {
+    fn use_certificate(&self, certificate: Secret, key: &Secret) -> Result<(), Error> {
+        let mut current = self.certificate.locked();
+        if current.as_ref() != Some(&certificate) {
             let origin = "the output of the kubeconfig's plugin";
-            let own = [&certificate, key].map(|it| Pem { text: it.0.as_bytes(), origin });
+            let identity =
+                [&certificate, key].map(|secret| Pem { text: secret.0.as_bytes(), origin });
             self.http.set_tls_config(tls::client_config_from_pem(
                 self.cluster.verifier.clone(),
-                Some(own.into()),
+                Some(identity.into()),
             )?);
-            *shown = Some(certificate);
+            *current = Some(certificate);
         }
         Ok(())
     }
 
     /// Returns the server's address without the scheme.
-    pub(super) fn place(&self) -> &str {
-        self.cluster.server.split_once("://").map_or(&*self.cluster.server, |(_, place)| place)
+    pub(super) fn authority(&self) -> &str {
+        self.cluster.server.split_once("://").map_or(&*self.cluster.server, |(_, rest)| rest)
     }
 
-    fn refusal(&self, status: StatusCode, answer: &Value) -> Error {
+    fn status_error(&self, status: StatusCode, json: &Value) -> Error {
         let namespace = &self.cluster.namespace;
         let error = match status {
             StatusCode::UNAUTHORIZED => {
@@ -151,11 +154,11 @@ impl Api {
             _ if http::is_throttled(status) => http::throttled_error(status),
             _ => http::unexpected_status(status),
         };
-        let why = answer["message"].as_str().unwrap_or("no reason given");
-        error.with_server(self.place()).caused_by(io::Error::other(why.to_owned()))
+        let reason = json["message"].as_str().unwrap_or("no reason given");
+        error.with_server(self.authority()).caused_by(io::Error::other(reason.to_owned()))
     }
 
-    pub(super) fn no_namespace(&self) -> Error {
+    pub(super) fn missing_namespace(&self) -> Error {
         Error::config(format!("there is no namespace {:?} in this cluster", self.cluster.namespace))
     }
 }

@@ -72,39 +72,39 @@ const REMEDIES: Remedies = Remedies {
 };
 
 /// Parses a URL. Fails with `Config` if it is invalid.
-pub(super) fn read(url: &str) -> Result<Address, Error> {
-    let own = StoreUrl::parse(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
+pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
+    let parsed = StoreUrl::parse(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
     let is_label =
-        own.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-    if !is_label || own.login().is_some() || !own.path.trim_matches('/').is_empty() {
-        let why = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user come from the kubeconfig";
-        return Err(Error::config(why));
+        parsed.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    if !is_label || parsed.login().is_some() || !parsed.path.trim_matches('/').is_empty() {
+        let message = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user come from the kubeconfig";
+        return Err(Error::config(message));
     }
-    own.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
-    let lease_names = match own.get("lease_names").map(str::to_ascii_lowercase).as_deref() {
+    parsed.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
+    let lease_names = match parsed.get("lease_names").map(str::to_ascii_lowercase).as_deref() {
         None => None,
         Some("hashed") => Some(LeaseNames::Hashed),
         Some("literal") => Some(LeaseNames::Literal),
         Some(_) => return Err(Error::config("the option lease_names is literal or hashed")),
     };
-    let option = |name| own.get(name).map(str::to_owned);
+    let option = |name| parsed.get(name).map(str::to_owned);
     let (context, kubeconfig) = (option("context"), option("kubeconfig"));
-    let in_cluster = match own.get("in_cluster").map(str::to_ascii_lowercase).as_deref() {
+    let in_cluster = match parsed.get("in_cluster").map(str::to_ascii_lowercase).as_deref() {
         None => None,
         Some("true") if context.is_none() && kubeconfig.is_none() => Some(true),
         Some("false") => Some(false),
         Some(_) => {
-            let why = "the option in_cluster is false, or true without context and kubeconfig";
-            return Err(Error::config(why));
+            let message = "the option in_cluster is false, or true without context and kubeconfig";
+            return Err(Error::config(message));
         }
     };
-    let (namespace, verify) = (own.hosts.clone(), own.verify);
+    let (namespace, verify) = (parsed.hosts.clone(), parsed.verify);
     Ok(Address { namespace, context, kubeconfig, in_cluster, verify, lease_names })
 }
 
 impl Address {
-    fn namespace_or(&self, other: &str) -> String {
-        if self.namespace.is_empty() { other.to_owned() } else { self.namespace.clone() }
+    fn namespace_or(&self, default: &str) -> String {
+        if self.namespace.is_empty() { default.to_owned() } else { self.namespace.clone() }
     }
 }
 
@@ -115,41 +115,42 @@ impl Cluster {
     /// # Errors
     /// `Config` if no cluster is found or a file is invalid.
     pub(super) fn find(address: &Address) -> Result<Cluster, Error> {
-        let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-        Cluster::find_in(address, variable, Path::new(SERVICE_ACCOUNT))
+        let env_var = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        Cluster::find_in(address, env_var, Path::new(SERVICE_ACCOUNT))
     }
 
     fn find_in(
         address: &Address,
-        variable: impl Fn(&str) -> Option<String>,
-        account: &Path,
+        env_var: impl Fn(&str) -> Option<String>,
+        account_dir: &Path,
     ) -> Result<Cluster, Error> {
-        let named = address.kubeconfig.clone().or_else(|| variable("KUBECONFIG"));
-        let at_home = || user_paths::home_dir(&variable).unwrap_or_default() + "/.kube/config";
-        let paths = named.clone().unwrap_or_else(at_home);
+        let explicit = address.kubeconfig.clone().or_else(|| env_var("KUBECONFIG"));
+        let default_path = || user_paths::home_dir(&env_var).unwrap_or_default() + "/.kube/config";
+        let paths = explicit.clone().unwrap_or_else(default_path);
         // Several files are merged, and missing ones are skipped.
         let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();
-        let pod = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
+        let pod = env_var("KUBERNETES_SERVICE_HOST").zip(env_var("KUBERNETES_SERVICE_PORT"));
         let pod = pod.map(|(host, port)| format_address(&host, port.parse().unwrap_or(443)));
-        let has_account = account.join("token").exists() || files.is_empty();
-        let prefers_pod = named.is_none() && address.context.is_none() && has_account;
+        let has_account = account_dir.join("token").exists() || files.is_empty();
+        let prefers_pod = explicit.is_none() && address.context.is_none() && has_account;
         match (pod, address.in_cluster) {
-            (Some(pod), Some(true)) => in_pod(address, &pod, account),
+            (Some(pod), Some(true)) => from_pod(address, &pod, account_dir),
             (None, Some(true)) => {
                 Err(Error::config("in_cluster=true is set, but this process is not in a pod"))
             }
             (Some(pod), None) if prefers_pod => {
-                let mut cluster = in_pod(address, &pod, account)?;
-                cluster.warnings.extend(differs_from_kubectl(&cluster, address, &files));
+                let mut cluster = from_pod(address, &pod, account_dir)?;
+                cluster.warnings.extend(kubectl_mismatch(&cluster, address, &files));
                 Ok(cluster)
             }
-            _ if files.is_empty() => Err(Error::config(match named {
+            _ if files.is_empty() => Err(Error::config(match explicit {
                 Some(paths) => format!("there is no kubeconfig {paths}"),
                 None => "no cluster found: run in a pod, or set KUBECONFIG".to_owned(),
             })),
-            _ => {
-                of_context(address, &Kubeconfig::read(&files)?.context(address.context.as_deref())?)
-            }
+            _ => from_context(
+                address,
+                &Kubeconfig::read(&files)?.context(address.context.as_deref())?,
+            ),
         }
     }
 
@@ -167,7 +168,7 @@ impl Cluster {
 
     /// Sends `name` in the TLS handshake, since gateways route by it. A proxy would connect to that
     /// name, so behind a proxy it is only used for verification.
-    fn ask_for(&mut self, name: &str) -> Option<()> {
+    fn set_sni(&mut self, name: &str) -> Option<()> {
         let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
         let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"].iter().any(is_set);
         if self.route.proxy.is_some() || has_proxy && !self.route.is_local {
@@ -183,11 +184,11 @@ impl Cluster {
     }
 }
 
-fn in_pod(address: &Address, place: &str, account: &Path) -> Result<Cluster, Error> {
+fn from_pod(address: &Address, authority: &str, account_dir: &Path) -> Result<Cluster, Error> {
     let read = |name: &str| {
-        file::read(account.join(name)).map_err(|error| {
-            let why = "this pod has no service account: set automountServiceAccountToken";
-            Error::config(why).caused_by(error)
+        file::read(account_dir.join(name)).map_err(|error| {
+            let message = "this pod has no service account: set automountServiceAccountToken";
+            Error::config(message).caused_by(error)
         })
     };
     let namespace = match &*address.namespace {
@@ -196,21 +197,20 @@ fn in_pod(address: &Address, place: &str, account: &Path) -> Result<Cluster, Err
     };
     let roots = Pem { text: &read("ca.crt")?, origin: "the pod's ca.crt" };
     let verifier = tls::build_verifier(Roots::Text(roots), address.verify, None)?;
-    let credentials = UserCredentials::in_file(account.join("token"))?;
-    Ok(Cluster { namespace, ..Cluster::new(format!("https://{place}"), verifier, credentials)? })
+    let credentials = UserCredentials::from_file(account_dir.join("token"))?;
+    Ok(Cluster {
+        namespace,
+        ..Cluster::new(format!("https://{authority}"), verifier, credentials)?
+    })
 }
 
 /// Warns if kubectl, which prefers the files, uses a different cluster or namespace than this pod.
-fn differs_from_kubectl(
-    pod: &Cluster,
-    address: &Address,
-    files: &[PathBuf],
-) -> Option<ClusterWarning> {
+fn kubectl_mismatch(pod: &Cluster, address: &Address, files: &[PathBuf]) -> Option<ClusterWarning> {
     let kubeconfig = Kubeconfig::read(files).ok()?;
     let context = kubeconfig.context(None).ok()?;
     let (server, namespace) = (context.cluster.server(), address.namespace_or(context.namespace));
     let url = Url::parse(&server).ok()?;
-    let is_same_server = Url::parse(&pod.server).is_ok_and(|own| own == url)
+    let is_same_server = Url::parse(&pod.server).is_ok_and(|pod_url| pod_url == url)
         || url.host_str()?.starts_with("kubernetes.default");
     (!is_same_server || namespace != pod.namespace).then(|| ClusterWarning {
         id: "kubernetes.cluster",
@@ -222,7 +222,7 @@ fn differs_from_kubectl(
     })
 }
 
-fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster, Error> {
+fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster, Error> {
     let ContextEntries { namespace, cluster: entry, user } = *context;
     let server = entry.server();
     if Url::parse(&server).is_err() {
@@ -230,33 +230,33 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
             "the cluster of the kubeconfig has no server: set it to https://HOST:PORT",
         ));
     }
-    let name = entry.text("tls-server-name").map(|name| ServerName::try_from(name.to_owned()));
+    let name = entry.get_str("tls-server-name").map(|name| ServerName::try_from(name.to_owned()));
     let name = name
         .transpose()
         .map_err(|_| Error::config("tls-server-name in the kubeconfig is not a host name"))?;
-    let authority = entry.content("certificate-authority")?;
-    let roots = match &authority {
+    let ca = entry.data_or_file("certificate-authority")?;
+    let roots = match &ca {
         _ if server.starts_with("http://") => Roots::SystemIfAny,
         Some(text) => Roots::Text(Pem { text, origin: "certificate-authority of the kubeconfig" }),
         None => Roots::System,
     };
     // kubectl rejects the two settings together. Here a CA means that verification is wanted.
-    let is_insecure = entry.is_insecure() && authority.is_none();
+    let is_insecure = entry.is_insecure() && ca.is_none();
     let verify = if is_insecure { Verify::Nothing } else { address.verify };
     let verifier = tls::build_verifier(roots, verify, name.clone())?;
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
     (cluster.namespace, cluster.headers) =
-        (address.namespace_or(namespace), context.impersonation()?);
-    cluster.route.proxy = entry.text("proxy-url").map(proxy).transpose()?;
+        (address.namespace_or(namespace), context.impersonation_headers()?);
+    cluster.route.proxy = entry.get_str("proxy-url").map(parse_proxy).transpose()?;
     if let Some((certificate, key)) =
-        user.content("client-certificate")?.zip(user.content("client-key")?)
+        user.data_or_file("client-certificate")?.zip(user.data_or_file("client-key")?)
     {
         let pem = |text| Pem { text, origin: "the kubeconfig" };
-        let own = Some((pem(&certificate), pem(&key)));
-        cluster.route.tls = tls::client_config_from_pem(cluster.verifier.clone(), own)?;
+        let identity = Some((pem(&certificate), pem(&key)));
+        cluster.route.tls = tls::client_config_from_pem(cluster.verifier.clone(), identity)?;
     }
     if let Some(ServerName::DnsName(name)) = name {
-        cluster.ask_for(name.as_ref());
+        cluster.set_sni(name.as_ref());
     }
     cluster.warnings.extend(is_insecure.then(|| ClusterWarning {
         id: "tls.verify",
@@ -267,7 +267,7 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
 }
 
 /// The error does not repeat the URL, since it may hold a password.
-fn proxy(url: &str) -> Result<Url, Error> {
+fn parse_proxy(url: &str) -> Result<Url, Error> {
     let url = Url::parse(url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
     url.ok_or_else(|| {
         Error::unsupported(
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    const FILE: &str = "
+    const KUBECONFIG: &str = "
 apiVersion: v1
 current-context: here
 clusters:
@@ -302,18 +302,18 @@ users:
 
     fn find(url: &str) -> Result<Cluster, Error> {
         let folder = tempfile::tempdir().unwrap();
-        let (file, other) = (folder.path().join("config"), folder.path().join("other"));
-        fs::write(&file, FILE).unwrap();
-        let missing =
+        let (file, second_file) = (folder.path().join("config"), folder.path().join("other"));
+        fs::write(&file, KUBECONFIG).unwrap();
+        let second_config =
             "clusters: [{name: two, cluster: {server: 'http://b', proxy-url: 'socks5://p'}}]";
-        fs::write(&other, missing).unwrap();
-        let files = env::join_paths([file, "/no/file".into(), other]).unwrap();
+        fs::write(&second_file, second_config).unwrap();
+        let files = env::join_paths([file, "/no/file".into(), second_file]).unwrap();
         let files = files.into_string().unwrap();
-        Cluster::find(&Address { kubeconfig: Some(files), ..read(url)? })
+        Cluster::find(&Address { kubeconfig: Some(files), ..parse_url(url)? })
     }
 
     #[test]
-    fn a_kubeconfig_names_the_server_the_namespace_and_the_user() {
+    fn kubeconfig_sets_server_namespace_and_user() {
         let cluster = find("kubernetes:").unwrap();
         assert_eq!((&*cluster.server, &*cluster.namespace), ("http://127.0.0.1:8001", "apps"));
         assert!(matches!(cluster.credentials, UserCredentials::Fixed(_)));
@@ -322,70 +322,69 @@ users:
     }
 
     #[test]
-    fn a_pod_with_another_kubeconfig_keeps_its_locks_and_warns_unless_the_url_chooses() {
+    fn pod_prefers_own_cluster_and_warns_unless_url_chooses() {
         let folder = tempfile::tempdir().unwrap();
-        let (home, authority) =
-            (folder.path(), include_str!("../../net/tls/test_certificates.pem"));
+        let (home, ca) = (folder.path(), include_str!("../../net/tls/test_certificates.pem"));
         fs::create_dir(home.join(".kube")).unwrap();
         let files = [
-            (".kube/config", FILE),
-            ("ca.crt", authority),
+            (".kube/config", KUBECONFIG),
+            ("ca.crt", ca),
             ("namespace", "runners"),
             ("token", "t"),
         ];
         files.iter().for_each(|(name, text)| fs::write(home.join(name), text).unwrap());
-        let variable = |name: &str| match name {
+        let env_var = |name: &str| match name {
             "HOME" => Some(home.display().to_string()),
             "KUBERNETES_SERVICE_HOST" => Some("127.0.0.1".to_owned()),
             "KUBERNETES_SERVICE_PORT" => Some("1".to_owned()),
             _ => None,
         };
-        let found = |url: &str| {
-            let cluster = Cluster::find_in(&read(url).unwrap(), variable, home).unwrap();
+        let describe = |url: &str| {
+            let cluster = Cluster::find_in(&parse_url(url).unwrap(), env_var, home).unwrap();
             format!("{} {} {}", cluster.server, cluster.namespace, cluster.warnings.len())
         };
 
-        assert_eq!(found("kubernetes:"), "https://127.0.0.1:1 runners 1");
-        assert_eq!(found("kubernetes:?in_cluster=true"), "https://127.0.0.1:1 runners 0");
-        assert_eq!(found("kubernetes:?in_cluster=false"), "http://127.0.0.1:8001 apps 0");
-        let same = FILE.replace("http://127.0.0.1:8001", "https://127.0.0.1:1");
-        fs::write(home.join(".kube/config"), same).unwrap();
-        assert_eq!(found("kubernetes://jobs"), "https://127.0.0.1:1 jobs 0");
+        assert_eq!(describe("kubernetes:"), "https://127.0.0.1:1 runners 1");
+        assert_eq!(describe("kubernetes:?in_cluster=true"), "https://127.0.0.1:1 runners 0");
+        assert_eq!(describe("kubernetes:?in_cluster=false"), "http://127.0.0.1:8001 apps 0");
+        let same_server = KUBECONFIG.replace("http://127.0.0.1:8001", "https://127.0.0.1:1");
+        fs::write(home.join(".kube/config"), same_server).unwrap();
+        assert_eq!(describe("kubernetes://jobs"), "https://127.0.0.1:1 jobs 0");
         fs::remove_file(home.join("token")).unwrap();
-        assert_eq!(found("kubernetes:"), "https://127.0.0.1:1 apps 0");
+        assert_eq!(describe("kubernetes:"), "https://127.0.0.1:1 apps 0");
     }
 
     #[test]
-    fn a_kubeconfig_that_does_not_exist_is_named() {
-        let address = read("kubernetes:?kubeconfig=/no/file").unwrap();
+    fn error_names_missing_kubeconfig() {
+        let address = parse_url("kubernetes:?kubeconfig=/no/file").unwrap();
         let error = Cluster::find(&address).err().unwrap().to_string();
         assert!(error.contains("no kubeconfig /no/file"), "{error}");
     }
 
     #[test]
-    fn what_a_kubeconfig_lacks_is_named() {
-        for (url, words) in [
+    fn error_names_invalid_url_or_kubeconfig_setting() {
+        for (url, expected) in [
             ("kubernetes:?context=nowhere", "no context \"nowhere\""),
             ("kubernetes:?context=there", "proxy-url"),
             ("kubernetes://My_Space", "names no namespace"),
             ("kubernetes://a?contxt=b", "contxt"),
         ] {
             let error = find(url).err().unwrap().to_string();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_certificate_authority_overrides_insecure_skip_tls_verify() {
+    fn certificate_authority_overrides_skip_tls_verify() {
         let folder = tempfile::tempdir().unwrap();
-        let (file, authority) = (folder.path().join("config"), folder.path().join("ca.crt"));
-        fs::write(authority, include_str!("../../net/tls/test_certificates.pem")).unwrap();
-        for (more, warnings) in [("", 1), (", certificate-authority: ca.crt", 0)] {
-            let server = format!("'https://127.0.0.1:1', insecure-skip-tls-verify: true{more}");
-            fs::write(&file, FILE.replace("'http://127.0.0.1:8001/'", &server)).unwrap();
+        let (file, ca_file) = (folder.path().join("config"), folder.path().join("ca.crt"));
+        fs::write(ca_file, include_str!("../../net/tls/test_certificates.pem")).unwrap();
+        for (extra, warnings) in [("", 1), (", certificate-authority: ca.crt", 0)] {
+            let server = format!("'https://127.0.0.1:1', insecure-skip-tls-verify: true{extra}");
+            fs::write(&file, KUBECONFIG.replace("'http://127.0.0.1:8001/'", &server)).unwrap();
             let kubeconfig = Some(file.display().to_string());
             let cluster = Cluster::find(&Address { kubeconfig, ..Address::default() }).unwrap();
-            assert_eq!(cluster.warnings.len(), warnings, "{more}");
+            assert_eq!(cluster.warnings.len(), warnings, "{extra}");
         }
     }
 }

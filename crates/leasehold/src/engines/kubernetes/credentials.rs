@@ -21,7 +21,7 @@ pub(super) enum UserCredentials {
     Fixed(Secret),
     /// A token file, which Kubernetes rotates.
     File(PathBuf),
-    Plugin(Box<Plugin>),
+    Exec(Box<ExecPlugin>),
 }
 
 /// A string that must not appear in messages.
@@ -36,7 +36,7 @@ impl Secret {
 
 /// The credentials of one request.
 #[derive(Clone, Default)]
-pub(super) struct Proof {
+pub(super) struct RequestAuth {
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<Secret>,
     /// A client certificate and its key, from an exec plugin.
@@ -45,8 +45,8 @@ pub(super) struct Proof {
 
 impl UserCredentials {
     /// Uses a token file. Fails with `Config` if it cannot be read.
-    pub(super) fn in_file(path: PathBuf) -> Result<UserCredentials, Error> {
-        token_in(&path, ErrorKind::Config)?;
+    pub(super) fn from_file(path: PathBuf) -> Result<UserCredentials, Error> {
+        read_token(&path, ErrorKind::Config)?;
         Ok(UserCredentials::File(path))
     }
 
@@ -55,27 +55,27 @@ impl UserCredentials {
     /// # Errors
     /// `Unavailable` if the file or the plugin currently provides none. `Config` or `Permission`
     /// for a plugin that has never worked and needs the user to act.
-    pub(super) async fn proof(&self, world: &World) -> Result<Proof, Error> {
+    pub(super) async fn current(&self, world: &World) -> Result<RequestAuth, Error> {
         let authorization = match self {
             UserCredentials::None => None,
             UserCredentials::Fixed(secret) => Some(secret.clone()),
-            UserCredentials::File(path) => Some(token_in(path, ErrorKind::Unavailable)?),
-            UserCredentials::Plugin(plugin) => return plugin.proof(world).await,
+            UserCredentials::File(path) => Some(read_token(path, ErrorKind::Unavailable)?),
+            UserCredentials::Exec(plugin) => return plugin.current(world).await,
         };
-        Ok(Proof { authorization, certificate: None })
+        Ok(RequestAuth { authorization, certificate: None })
     }
 
     /// Called when the server rejects the credentials. Returns true if there may be new ones.
-    pub(super) async fn renew(&self) -> bool {
+    pub(super) async fn invalidate(&self) -> bool {
         match self {
             UserCredentials::None | UserCredentials::Fixed(_) => false,
             UserCredentials::File(_) => true,
-            UserCredentials::Plugin(plugin) => plugin.login.lock().await.last.take().is_some(),
+            UserCredentials::Exec(plugin) => plugin.state.lock().await.last.take().is_some(),
         }
     }
 }
 
-fn token_in(path: &std::path::Path, kind: ErrorKind) -> Result<Secret, Error> {
+fn read_token(path: &std::path::Path, kind: ErrorKind) -> Result<Secret, Error> {
     let token = file::read_text(path).map_err(|error| {
         Error::new(kind, format!("the token in {} cannot be read", path.display())).caused_by(error)
     })?;
@@ -83,18 +83,18 @@ fn token_in(path: &std::path::Path, kind: ErrorKind) -> Result<Secret, Error> {
 }
 
 /// A program that prints tokens or certificates, such as `aws eks get-token`.
-pub(super) struct Plugin {
+pub(super) struct ExecPlugin {
     command: PathBuf,
     arguments: Vec<String>,
-    variables: Vec<(String, String)>,
+    env: Vec<(String, String)>,
     /// The kubeconfig's `installHint`.
     pub(super) install_hint: Option<String>,
-    login: Mutex<Login>,
+    state: Mutex<PluginState>,
 }
 
 #[derive(Default)]
-struct Login {
-    last: Option<Printed>,
+struct PluginState {
+    last: Option<ExecCredential>,
     has_worked: bool,
     /// The start time and the output of the current run. If it outlasts the request that started
     /// it, a later request gets the token.
@@ -102,127 +102,134 @@ struct Login {
 }
 
 #[derive(Clone)]
-struct Printed {
-    proof: Proof,
+struct ExecCredential {
+    auth: RequestAuth,
     /// Microseconds since 1970 by the host's clock, which the plugin uses too.
-    end: Option<u64>,
+    expires_at: Option<u64>,
 }
 
 /// A token is replaced this long before it expires.
-const EARLY: u64 = 30_000_000;
+const REFRESH_MARGIN_MICROS: u64 = 30_000_000;
 
 /// How long requests wait for the plugin while the old token is still valid.
-const SHORT_PATIENCE: Duration = Duration::from_millis(300);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a request without a valid token waits for the plugin: a little less than the connect
 /// timeout, so that the error names the plugin rather than the server.
-const PATIENCE: Duration = Duration::from_secs(8);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A plugin that has not exited by then is started again.
-const LONGEST_RUN: Duration = Duration::from_secs(60);
+const MAX_RUN_TIME: Duration = Duration::from_secs(60);
 
-impl Plugin {
+impl ExecPlugin {
     pub(super) fn new(
         command: PathBuf,
         arguments: Vec<String>,
-        variables: Vec<(String, String)>,
-    ) -> Plugin {
-        Plugin { command, arguments, variables, install_hint: None, login: Mutex::default() }
+        env: Vec<(String, String)>,
+    ) -> ExecPlugin {
+        ExecPlugin { command, arguments, env, install_hint: None, state: Mutex::default() }
     }
 
-    async fn proof(&self, world: &World) -> Result<Proof, Error> {
-        let mut login = self.login.lock().await;
-        let lasting = |last: &Option<Printed>, span: u64| {
-            let lasts = |it: &&Printed| it.end.is_none_or(|end| world.wall_micros() + span < end);
-            last.as_ref().filter(lasts).map(|printed| printed.proof.clone())
+    async fn current(&self, world: &World) -> Result<RequestAuth, Error> {
+        let mut state = self.state.lock().await;
+        let valid_for = |last: &Option<ExecCredential>, margin: u64| {
+            let is_fresh = |entry: &&ExecCredential| {
+                entry.expires_at.is_none_or(|end| world.wall_micros() + margin < end)
+            };
+            last.as_ref().filter(is_fresh).map(|cached| cached.auth.clone())
         };
-        if let Some(proof) = lasting(&login.last, EARLY) {
-            return Ok(proof);
+        if let Some(auth) = valid_for(&state.last, REFRESH_MARGIN_MICROS) {
+            return Ok(auth);
         }
-        let is_valid = lasting(&login.last, 0).is_some();
-        match self.run(&mut login, is_valid, world).await {
-            Ok(printed) => {
-                login.has_worked = true;
-                Ok(login.last.insert(printed).proof.clone())
+        let is_valid = valid_for(&state.last, 0).is_some();
+        match self.run(&mut state, is_valid, world).await {
+            Ok(credential) => {
+                state.has_worked = true;
+                Ok(state.last.insert(credential).auth.clone())
             }
-            Err(error) if !login.has_worked => Err(error),
-            Err(error) => lasting(&login.last, 0).ok_or(Error::unavailable(error.to_string())),
+            Err(error) if !state.has_worked => Err(error),
+            Err(error) => valid_for(&state.last, 0).ok_or(Error::unavailable(error.to_string())),
         }
     }
 
     async fn run(
         &self,
-        login: &mut Login,
+        state: &mut PluginState,
         has_token: bool,
         world: &World,
-    ) -> Result<Printed, Error> {
+    ) -> Result<ExecCredential, Error> {
         let now = world.now();
-        let running = login.running.take().filter(|(begun, _)| now.since(*begun) < LONGEST_RUN);
+        let running =
+            state.running.take().filter(|(started, _)| now.since(*started) < MAX_RUN_TIME);
         let running = match running {
             Some(running) => running,
             None => (now, self.start()?),
         };
-        let (begun, output) = login.running.insert(running);
-        let until = if has_token { *begun + SHORT_PATIENCE } else { now + PATIENCE };
-        let Some(output) = world.until(until, output).await else {
-            return Err(self.failed(ErrorKind::Unavailable, "it is still running"));
+        let (started, output) = state.running.insert(running);
+        let deadline = if has_token { *started + REFRESH_TIMEOUT } else { now + LOGIN_TIMEOUT };
+        let Some(output) = world.until(deadline, output).await else {
+            return Err(self.plugin_error(ErrorKind::Unavailable, "it is still running"));
         };
-        login.running = None;
-        self.read(output.unwrap_or_else(|error| Err(io::Error::other(error))))
+        state.running = None;
+        self.parse_output(output.unwrap_or_else(|error| Err(io::Error::other(error))))
     }
 
     /// Runs the plugin, which may take seconds, on its own thread.
     fn start(&self) -> Result<oneshot::Receiver<io::Result<Output>>, Error> {
         let mut command = Command::new(&self.command);
-        command.args(&self.arguments).envs(self.variables.iter().cloned()).stdin(Stdio::null());
-        let (told, output) = oneshot::channel();
+        command.args(&self.arguments).envs(self.env.iter().cloned()).stdin(Stdio::null());
+        let (sender, output) = oneshot::channel();
         // The client may have been dropped.
-        World::thread("leasehold-login", move || drop(told.send(command.output())))
-            .map_err(|error| self.failed(ErrorKind::Unavailable, &error.to_string()))?;
+        World::thread("leasehold-login", move || drop(sender.send(command.output())))
+            .map_err(|error| self.plugin_error(ErrorKind::Unavailable, &error.to_string()))?;
         Ok(output)
     }
 
-    fn read(&self, output: io::Result<Output>) -> Result<Printed, Error> {
-        let output = output.map_err(|error| self.not_started(&error))?;
+    fn parse_output(&self, output: io::Result<Output>) -> Result<ExecCredential, Error> {
+        let output = output.map_err(|error| self.spawn_error(&error))?;
         if output.status.success() {
-            let why = "it printed no ExecCredential with a token or a certificate";
-            return printed(&output.stdout).ok_or_else(|| self.failed(ErrorKind::Config, why));
+            let reason = "it printed no ExecCredential with a token or a certificate";
+            return parse_credential(&output.stdout)
+                .ok_or_else(|| self.plugin_error(ErrorKind::Config, reason));
         }
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        let has = |words: &&str| complaint.to_lowercase().contains(*words);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let mentions = |phrase: &&str| stderr.to_lowercase().contains(*phrase);
         let kind = match output.status.code() {
             // A shell's codes for a program that is missing or not executable.
             Some(126 | 127) => ErrorKind::Config,
-            _ if NEEDS_LOGIN.iter().any(has) => ErrorKind::Permission,
+            _ if LOGIN_REQUIRED_PHRASES.iter().any(mentions) => ErrorKind::Permission,
             _ => ErrorKind::Unavailable,
         };
-        Err(self.failed(kind, complaint.trim().lines().last().unwrap_or("it failed")))
+        Err(self.plugin_error(kind, stderr.trim().lines().last().unwrap_or("it failed")))
     }
 
-    fn not_started(&self, error: &io::Error) -> Error {
+    fn spawn_error(&self, error: &io::Error) -> Error {
         let hint = self.install_hint.as_deref().unwrap_or("install it, or correct PATH");
         let hint = hint.split_whitespace().collect::<Vec<_>>().join(" ");
         match error.kind() {
             io::ErrorKind::NotFound => {
-                self.failed(ErrorKind::Config, &format!("it is not installed: {hint}"))
+                self.plugin_error(ErrorKind::Config, &format!("it is not installed: {hint}"))
             }
             io::ErrorKind::WouldBlock
             | io::ErrorKind::OutOfMemory
             | io::ErrorKind::ExecutableFileBusy => {
-                self.failed(ErrorKind::Unavailable, &error.to_string())
+                self.plugin_error(ErrorKind::Unavailable, &error.to_string())
             }
-            _ => self.failed(ErrorKind::Config, &format!("it cannot be run: {error}")),
+            _ => self.plugin_error(ErrorKind::Config, &format!("it cannot be run: {error}")),
         }
     }
 
-    fn failed(&self, kind: ErrorKind, why: &str) -> Error {
+    fn plugin_error(&self, kind: ErrorKind, reason: &str) -> Error {
         let name = self.command.display();
-        Error::new(kind, format!("{name}, the kubeconfig's exec plugin, returned no token: {why}"))
+        Error::new(
+            kind,
+            format!("{name}, the kubeconfig's exec plugin, returned no token: {reason}"),
+        )
     }
 }
 
 /// What the clouds' plugins print if the user must log in. Any other failure may be transient.
-const NEEDS_LOGIN: [&str; 7] = [
+const LOGIN_REQUIRED_PHRASES: [&str; 7] = [
     "log in",
     "az login",
     "auth login",
@@ -232,17 +239,20 @@ const NEEDS_LOGIN: [&str; 7] = [
     "could not be found",
 ];
 
-fn printed(output: &[u8]) -> Option<Printed> {
-    let credential: Value = serde_json::from_slice(output).ok()?;
-    let text = |name: &str| credential["status"][name].as_str().filter(|text| !text.is_empty());
+fn parse_credential(output: &[u8]) -> Option<ExecCredential> {
+    let json: Value = serde_json::from_slice(output).ok()?;
+    let text = |name: &str| json["status"][name].as_str().filter(|text| !text.is_empty());
     let secret = |name: &str| Some(Secret(text(name)?.into()));
-    let proof = Proof {
+    let auth = RequestAuth {
         authorization: text("token").map(Secret::bearer),
         certificate: secret("clientCertificateData").zip(secret("clientKeyData")),
     };
-    let end = text("expirationTimestamp").and_then(|end| DateTime::parse_from_rfc3339(end).ok());
-    let end = end.and_then(|end| u64::try_from(end.timestamp_micros()).ok());
-    (proof.authorization.is_some() || proof.certificate.is_some()).then_some(Printed { proof, end })
+    let expiry =
+        text("expirationTimestamp").and_then(|expiry| DateTime::parse_from_rfc3339(expiry).ok());
+    let expires_at =
+        expiry.and_then(|expires_at| u64::try_from(expires_at.timestamp_micros()).ok());
+    (auth.authorization.is_some() || auth.certificate.is_some())
+        .then_some(ExecCredential { auth, expires_at })
 }
 
 #[cfg(test)]
@@ -251,19 +261,19 @@ mod tests {
     use super::*;
     use std::fs;
 
-    impl Plugin {
+    impl ExecPlugin {
         async fn token(&self, world: &World) -> Result<String, Error> {
-            Ok(self.proof(world).await?.authorization.unwrap().0.replace("Bearer ", ""))
+            Ok(self.current(world).await?.authorization.unwrap().0.replace("Bearer ", ""))
         }
     }
 
-    fn plugin(script: &str) -> Plugin {
-        let variables = vec![("ANSWER".to_owned(), "t7".to_owned())];
-        Plugin::new("sh".into(), vec!["-c".into(), script.into()], variables)
+    fn plugin(script: &str) -> ExecPlugin {
+        let env = vec![("ANSWER".to_owned(), "t7".to_owned())];
+        ExecPlugin::new("sh".into(), vec!["-c".into(), script.into()], env)
     }
 
     #[tokio::test]
-    async fn a_program_prints_a_token_which_is_used_until_it_ends() {
+    async fn plugin_token_is_cached_until_it_expires() {
         let (world, folder) = (World::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
         let runs = folder.path().join("runs");
         let script = |end: &str| {
@@ -281,42 +291,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_needs_longer_than_one_request_serves_the_next() {
+    async fn slow_plugin_run_serves_a_later_request() {
         let (world, folder) = (World::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
-        let (runs, go) = (folder.path().join("runs"), folder.path().join("go"));
+        let (runs, gate) = (folder.path().join("runs"), folder.path().join("go"));
         let plugin = plugin(&format!(
             r#"echo >> {}; until [ -e {} ]; do sleep 0.05; done; echo '{{"status":{{"token":"t7"}}}}'"#,
             runs.display(),
-            go.display()
+            gate.display()
         ));
         for _ in 0..2 {
             assert!(
                 World::within(Duration::from_millis(200), plugin.token(&world)).await.is_none()
             );
         }
-        fs::write(&go, "").unwrap();
+        fs::write(&gate, "").unwrap();
         assert_eq!(plugin.token(&world).await.unwrap(), "t7");
         assert_eq!(fs::read_to_string(&runs).unwrap().lines().count(), 1);
     }
 
     #[tokio::test]
-    async fn a_token_is_used_until_it_expires_while_its_program_fails() {
+    async fn valid_token_is_still_used_while_plugin_fails() {
         let (world, plugin) = (World::with_thread("login").unwrap(), plugin("exit 127"));
-        let proof = Proof { authorization: Some(Secret::bearer("old")), certificate: None };
+        let auth = RequestAuth { authorization: Some(Secret::bearer("old")), certificate: None };
         assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Config);
         let expire_at = async |end| {
-            let last = Some(Printed { proof: proof.clone(), end: Some(end) });
-            *plugin.login.lock().await = Login { last, has_worked: true, running: None };
+            let last = Some(ExecCredential { auth: auth.clone(), expires_at: Some(end) });
+            *plugin.state.lock().await = PluginState { last, has_worked: true, running: None };
         };
 
-        expire_at(world.wall_micros() + EARLY - 1).await;
+        expire_at(world.wall_micros() + REFRESH_MARGIN_MICROS - 1).await;
         assert_eq!(plugin.token(&world).await.unwrap(), "old");
         expire_at(0).await;
         assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 
     #[tokio::test]
-    async fn a_program_that_fails_is_named_with_its_complaint() {
+    async fn plugin_error_names_command_and_stderr() {
         let world = World::with_thread("login").unwrap();
         let error = plugin("echo log in first >&2; exit 1").token(&world).await.unwrap_err();
         assert!(error.to_string().contains("sh, ") && error.to_string().ends_with("log in first"));

@@ -1,8 +1,8 @@
 //! The `doctor` checks for Kubernetes.
 
-use super::api::{Api, ApiReply};
+use super::api::{Api, ApiResponse};
 use super::cluster::{self, Cluster};
-use super::{Kubernetes, stamps_updates, try_to_create};
+use super::{Kubernetes, dry_run_create, timestamps_updates};
 use crate::engines::record::store::RecordStore;
 use crate::engines::record::store_clock;
 use crate::error::{Error, ErrorKind};
@@ -20,28 +20,28 @@ const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
 /// # Errors
 /// Fails if the server is unreachable or rejects this user.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    let failed = |error: Error| error.on(Kubernetes::NAME);
-    let cluster = Cluster::find(&cluster::read(url).map_err(failed)?).map_err(failed)?;
-    let api = Api::new(cluster, world).map_err(failed)?;
+    let tag_error = |error: Error| error.on(Kubernetes::NAME);
+    let cluster = Cluster::find(&cluster::parse_url(url).map_err(tag_error)?).map_err(tag_error)?;
+    let api = Api::new(cluster, world).map_err(tag_error)?;
     let mut findings = Vec::new();
-    let refused = match try_to_create(&api).await.map_err(failed) {
+    let denied = match dry_run_create(&api).await.map_err(tag_error) {
         // The access reviews below show which permissions are missing.
         Err(error) if error.kind() == ErrorKind::Permission => Some(error),
-        tried => {
-            findings.push(store_clock::diagnose("kubernetes.proxy_clock", &api.http, tried?));
-            findings.push(version(stamps_updates(&api).await.map_err(failed)?));
+        dry_run => {
+            findings.push(store_clock::diagnose("kubernetes.proxy_clock", &api.http, dry_run?));
+            findings.push(check_version(timestamps_updates(&api).await.map_err(tag_error)?));
             None
         }
     };
     findings
         .extend(api.cluster.warnings.iter().map(|it| Finding::warning(it.id, it.title, &it.text)));
-    findings.insert(0, rights(&api, refused).await.map_err(failed)?);
+    findings.insert(0, check_permissions(&api, denied).await.map_err(tag_error)?);
     Ok(findings)
 }
 
-fn version(stamps_updates: bool) -> Finding {
+fn check_version(is_supported: bool) -> Finding {
     let id = "kubernetes.version";
-    if stamps_updates {
+    if is_supported {
         return Finding::ok(id, "the server records the time of each update", "1.25 or newer");
     }
     Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
@@ -50,7 +50,7 @@ fn version(stamps_updates: bool) -> Finding {
 }
 
 /// `denied` is the error of the dry run, if that was rejected.
-async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
+async fn check_permissions(api: &Api, denied: Option<Error>) -> Result<Finding, Error> {
     let mut missing = Vec::new();
     for verb in VERBS {
         let review = json!({
@@ -62,38 +62,39 @@ async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
             } },
         });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let answer = api.call(Method::POST, path, Some(&review)).await?;
-        if !matches!(answer, ApiReply::Done(review) if review["status"]["allowed"] == true) {
+        let response = api.call(Method::POST, path, Some(&review)).await?;
+        if !matches!(response, ApiResponse::Done(review) if review["status"]["allowed"] == true) {
             missing.push(verb);
         }
     }
-    if let Some(error) = refused.filter(|_| missing.is_empty()) {
+    if let Some(error) = denied.filter(|_| missing.is_empty()) {
         return Err(error);
     }
     let id = "kubernetes.rights";
     if missing.is_empty() {
-        let seen = format!("namespace {}", api.cluster.namespace);
-        return Ok(Finding::ok(id, "this user may use leases", seen));
+        let observed = format!("namespace {}", api.cluster.namespace);
+        return Ok(Finding::ok(id, "this user may use leases", observed));
     }
-    let seen = format!("namespace {}: not allowed: {}", api.cluster.namespace, missing.join(", "));
-    let (space, user) = (quoted(&api.cluster.namespace), quoted(&user(api).await));
+    let observed =
+        format!("namespace {}: not allowed: {}", api.cluster.namespace, missing.join(", "));
+    let (namespace, user) = (quoted(&api.cluster.namespace), quoted(&user_name(api).await));
     let remedy = format!(
-        "kubectl --namespace {space} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {space} create rolebinding leasehold --role=leasehold --user={user}",
+        "kubectl --namespace {namespace} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {namespace} create rolebinding leasehold --role=leasehold --user={user}",
         VERBS.join(",")
     );
-    let means = "Locks fail or waiters are granted late, and a released lock stays held until its lease expires.";
-    let lacks = Finding::danger(id, "this user lacks permissions on leases", seen);
-    Ok(lacks.means(means).remedy(remedy))
+    let impact = "Locks fail or waiters are granted late, and a released lock stays held until its lease expires.";
+    let finding = Finding::danger(id, "this user lacks permissions on leases", observed);
+    Ok(finding.means(impact).remedy(remedy))
 }
 
 /// Returns this user's name on the server, or a placeholder.
-async fn user(api: &Api) -> String {
+async fn user_name(api: &Api) -> String {
     let review = json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview" });
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     // Servers before 1.28 lack this API.
-    let answer = api.call(Method::POST, path, Some(&review)).await;
-    let name = match &answer {
-        Ok(ApiReply::Done(review)) => review["status"]["userInfo"]["username"].as_str(),
+    let response = api.call(Method::POST, path, Some(&review)).await;
+    let name = match &response {
+        Ok(ApiResponse::Done(review)) => review["status"]["userInfo"]["username"].as_str(),
         _ => None,
     };
     name.unwrap_or("USER").to_owned()

@@ -1,6 +1,6 @@
 //! Reads the kubeconfig files that kubectl would merge.
 
-use super::credentials::{Plugin, Secret, UserCredentials};
+use super::credentials::{ExecPlugin, Secret, UserCredentials};
 use crate::error::Error;
 use crate::net::file;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -32,15 +32,15 @@ impl Kubeconfig {
     pub(super) fn read(files: &[PathBuf]) -> Result<Kubeconfig, Error> {
         let mut documents = Vec::new();
         for file in files {
-            let unusable = |error: String| {
-                let why = format!("the kubeconfig {} cannot be read: {error}", file.display());
-                Error::config(why)
+            let read_error = |error: String| {
+                let message = format!("the kubeconfig {} cannot be read: {error}", file.display());
+                Error::config(message)
             };
-            let text = file::read_text(file).map_err(|error| unusable(error.to_string()))?;
-            let found = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
-            let found = found.map_err(|error| unusable(error.to_string()))?;
+            let text = file::read_text(file).map_err(|error| read_error(error.to_string()))?;
+            let parsed = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
+            let parsed = parsed.map_err(|error| read_error(error.to_string()))?;
             let folder = file.parent().unwrap_or(Path::new("")).to_owned();
-            documents.extend(found.into_iter().next().map(|document| (folder, document)));
+            documents.extend(parsed.into_iter().next().map(|document| (folder, document)));
         }
         Ok(Kubeconfig(documents))
     }
@@ -48,18 +48,18 @@ impl Kubeconfig {
     /// Returns the named context, or else the current one. Fails with `Config` on a missing entry.
     pub(super) fn context(&self, name: Option<&str>) -> Result<ContextEntries<'_>, Error> {
         let mut files = self.0.iter().map(|(folder, fields)| Entry { folder, fields });
-        let name = name.or_else(|| files.find_map(|file| file.text("current-context")));
+        let name = name.or_else(|| files.find_map(|file| file.get_str("current-context")));
         let name = name.ok_or_else(|| {
             Error::config("the kubeconfig has no current context: add ?context=, or run kubectl config use-context")
         })?;
         let context = self.entry("context", name)?;
-        let cluster = self.entry("cluster", context.text("cluster").unwrap_or_default())?;
-        let user = match context.text("user") {
+        let cluster = self.entry("cluster", context.get_str("cluster").unwrap_or_default())?;
+        let user = match context.get_str("user") {
             Some(user) => self.entry("user", user)?,
             None => Entry { folder: Path::new(""), fields: &Yaml::BadValue },
         };
         Ok(ContextEntries {
-            namespace: context.text("namespace").unwrap_or("default"),
+            namespace: context.get_str("namespace").unwrap_or("default"),
             cluster,
             user,
         })
@@ -78,13 +78,13 @@ impl Kubeconfig {
 
 impl<'a> Entry<'a> {
     /// Returns a string field. As in kubectl, an empty one counts as absent.
-    pub(super) fn text(self, name: &'a str) -> Option<&'a str> {
+    pub(super) fn get_str(self, name: &'a str) -> Option<&'a str> {
         self.fields[name].as_str().filter(|text| !text.is_empty())
     }
 
     /// Returns a cluster's URL, without a trailing slash.
     pub(super) fn server(self) -> String {
-        let server = self.text("server").unwrap_or_default().trim_end_matches('/');
+        let server = self.get_str("server").unwrap_or_default().trim_end_matches('/');
         if server.contains("://") { server.to_owned() } else { format!("https://{server}") }
     }
 
@@ -94,23 +94,23 @@ impl<'a> Entry<'a> {
 
     /// Returns the decoded field `NAME-data`, or else the content of the file that `NAME` points
     /// to. Fails with `Config` if that cannot be read.
-    pub(super) fn content(self, name: &str) -> Result<Option<Vec<u8>>, Error> {
-        let unusable = |error: &dyn std::fmt::Display| {
+    pub(super) fn data_or_file(self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let read_error = |error: &dyn std::fmt::Display| {
             Error::config(format!("{name} of the kubeconfig cannot be read: {error}"))
         };
-        if let Some(data) = self.text(&format!("{name}-data")) {
+        if let Some(data) = self.get_str(&format!("{name}-data")) {
             let data: String = data.split_whitespace().collect();
-            return BASE64_STANDARD.decode(data).map(Some).map_err(|error| unusable(&error));
+            return BASE64_STANDARD.decode(data).map(Some).map_err(|error| read_error(&error));
         }
-        let content = self.text(name).map(|path| file::read(self.folder.join(path)));
-        content.transpose().map_err(|error| unusable(&error))
+        let data_or_file = self.get_str(name).map(|path| file::read(self.folder.join(path)));
+        data_or_file.transpose().map_err(|error| read_error(&error))
     }
 }
 
 impl ContextEntries<'_> {
     /// Returns the `Impersonate-*` headers. Fails with `Config` for a value that is invalid in
     /// HTTP.
-    pub(super) fn impersonation(&self) -> Result<HeaderMap, Error> {
+    pub(super) fn impersonation_headers(&self) -> Result<HeaderMap, Error> {
         let user = self.user.fields;
         let mut fields = vec![
             ("User".to_owned(), &user["as"]),
@@ -123,7 +123,7 @@ impl ContextEntries<'_> {
         }
         let mut headers = HeaderMap::new();
         for (name, values) in fields {
-            for value in texts(values).filter(|value| !value.is_empty()) {
+            for value in to_strings(values).filter(|value| !value.is_empty()) {
                 let name = HeaderName::try_from(format!("Impersonate-{name}")).ok();
                 let (name, value) = name.zip(HeaderValue::try_from(value).ok()).ok_or_else(|| {
                     Error::config("the impersonated user in the kubeconfig is not a valid HTTP header value")
@@ -137,19 +137,19 @@ impl ContextEntries<'_> {
     /// Returns the source of the user's credentials. Fails with `Config` or `Unsupported`.
     pub(super) fn credentials(&self) -> Result<UserCredentials, Error> {
         let user = self.user;
-        let file = user.text("tokenFile").map(|file| user.folder.join(file));
-        if let Some(file) = file.filter(|file| file.exists() || user.text("token").is_none()) {
-            return UserCredentials::in_file(file);
+        let file = user.get_str("tokenFile").map(|file| user.folder.join(file));
+        if let Some(file) = file.filter(|file| file.exists() || user.get_str("token").is_none()) {
+            return UserCredentials::from_file(file);
         }
-        if let Some(token) = user.text("token") {
+        if let Some(token) = user.get_str("token") {
             return Ok(UserCredentials::Fixed(Secret::bearer(token)));
         }
-        if let Some((name, password)) = user.text("username").zip(user.text("password")) {
+        if let Some((name, password)) = user.get_str("username").zip(user.get_str("password")) {
             let login = BASE64_STANDARD.encode(format!("{name}:{password}"));
             return Ok(UserCredentials::Fixed(Secret(format!("Basic {login}").into())));
         }
         if let Some(command) = user.fields["exec"]["command"].as_str() {
-            return Ok(UserCredentials::Plugin(Box::new(self.plugin(command)?)));
+            return Ok(UserCredentials::Exec(Box::new(self.plugin(command)?)));
         }
         match &user.fields["auth-provider"] {
             Yaml::BadValue | Yaml::Null => Ok(UserCredentials::None),
@@ -159,15 +159,15 @@ impl ContextEntries<'_> {
         }
     }
 
-    fn plugin(&self, command: &str) -> Result<Plugin, Error> {
+    fn plugin(&self, command: &str) -> Result<ExecPlugin, Error> {
         let exec = Entry { fields: &self.user.fields["exec"], ..self.user };
-        if exec.text("interactiveMode") == Some("Always") {
+        if exec.get_str("interactiveMode") == Some("Always") {
             return Err(Error::config(format!(
                 "{command}, which the kubeconfig names, needs a terminal: log in with kubectl, and set interactiveMode: IfAvailable"
             )));
         }
         let mut info = json!({
-            "apiVersion": exec.text("apiVersion").unwrap_or_default(),
+            "apiVersion": exec.get_str("apiVersion").unwrap_or_default(),
             "kind": "ExecCredential",
             "spec": { "interactive": false },
         });
@@ -175,15 +175,18 @@ impl ContextEntries<'_> {
             info["spec"]["cluster"] = self.cluster_info()?;
         }
         let pairs = exec.fields["env"].as_vec().into_iter().flatten();
-        let pairs =
-            pairs.filter_map(|it| texts(&it["name"]).next().zip(texts(&it["value"]).next()));
+        let pairs = pairs
+            .filter_map(|it| to_strings(&it["name"]).next().zip(to_strings(&it["value"]).next()));
         let variables = pairs.chain([("KUBERNETES_EXEC_INFO".to_owned(), info.to_string())]);
         // A command with a slash is relative to the kubeconfig's directory.
         let command =
             if command.contains('/') { exec.folder.join(command) } else { command.into() };
-        let mut plugin =
-            Plugin::new(command, texts(&exec.fields["args"]).collect(), variables.collect());
-        plugin.install_hint = exec.text("installHint").map(str::to_owned);
+        let mut plugin = ExecPlugin::new(
+            command,
+            to_strings(&exec.fields["args"]).collect(),
+            variables.collect(),
+        );
+        plugin.install_hint = exec.get_str("installHint").map(str::to_owned);
         Ok(plugin)
     }
 
@@ -195,41 +198,41 @@ impl ContextEntries<'_> {
             ["tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"]
         {
             if !cluster.fields[name].is_badvalue() {
-                info[name] = as_json(&cluster.fields[name]);
+                info[name] = to_json(&cluster.fields[name]);
             }
         }
-        if let Some(roots) = cluster.content("certificate-authority")? {
-            info["certificate-authority-data"] = BASE64_STANDARD.encode(roots).into();
+        if let Some(ca) = cluster.data_or_file("certificate-authority")? {
+            info["certificate-authority-data"] = BASE64_STANDARD.encode(ca).into();
         }
         let mut extensions = cluster.fields["extensions"].as_vec().into_iter().flatten();
-        let own =
+        let exec =
             extensions.find(|it| it["name"].as_str() == Some("client.authentication.k8s.io/exec"));
-        info["config"] = own.map_or(Value::Null, |own| as_json(&own["extension"]));
+        info["config"] = exec.map_or(Value::Null, |exec| to_json(&exec["extension"]));
         Ok(info)
     }
 }
 
 /// Returns the items of a list, or a single scalar. YAML reads an unquoted `1000` as a number.
-fn texts(yaml: &Yaml) -> impl Iterator<Item = String> {
-    let all = yaml.as_vec().map_or(std::slice::from_ref(yaml), Vec::as_slice);
-    all.iter().filter_map(|item| match as_json(item) {
+fn to_strings(yaml: &Yaml) -> impl Iterator<Item = String> {
+    let items = yaml.as_vec().map_or(std::slice::from_ref(yaml), Vec::as_slice);
+    items.iter().filter_map(|item| match to_json(item) {
         Value::Null => None,
         Value::String(text) => Some(text),
         other => Some(other.to_string()),
     })
 }
 
-fn as_json(yaml: &Yaml) -> Value {
+fn to_json(yaml: &Yaml) -> Value {
     match yaml {
         Yaml::String(text) => text.as_str().into(),
         Yaml::Integer(number) => (*number).into(),
         Yaml::Real(_) => yaml.as_f64().into(),
         Yaml::Boolean(flag) => (*flag).into(),
-        Yaml::Array(items) => Value::Array(items.iter().map(as_json).collect()),
+        Yaml::Array(items) => Value::Array(items.iter().map(to_json).collect()),
         Yaml::Hash(fields) => {
             let mut object = json!({});
             for (name, value) in fields {
-                object[name.as_str().unwrap_or_default()] = as_json(value);
+                object[name.as_str().unwrap_or_default()] = to_json(value);
             }
             object
         }

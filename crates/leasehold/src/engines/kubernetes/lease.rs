@@ -1,6 +1,6 @@
 //! The layout of a `Lease` object, which `kubectl` shows and other elections respect.
 
-use super::TOKENS;
+use super::TOKENS_PER_WRITE;
 use crate::engine::Inspection;
 use crate::engines::record::store::{Stored, TIME_ZERO};
 use crate::engines::record::text;
@@ -11,20 +11,20 @@ use leasehold_core::{Instant, ResourceName};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const RECORD: &str = "leasehold/record";
+const RECORD_KEY: &str = "leasehold/record";
 
 /// Annotates the holder when the record was written. Other programs change only `holderIdentity`.
-const HOLDER: &str = "leasehold/holder";
+const HOLDER_KEY: &str = "leasehold/holder";
 
 /// Annotates the lock's name, since the lease's name may be shortened.
-const NAME: &str = "leasehold/name";
+const NAME_KEY: &str = "leasehold/name";
 
 /// Labels every lease with a record as `created` by this engine, or `adopted`.
-pub(super) const LABEL: &str = "leasehold/lease";
+pub(super) const LABEL_KEY: &str = "leasehold/lease";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    pub(super) write: u64,
+    pub(super) write_number: u64,
     /// Empty if the lease is free.
     pub(super) holder: String,
     transitions: i64,
@@ -33,115 +33,117 @@ pub(super) struct Lease {
     /// The lock's name and its record. `None` if the lease is free or another program holds it.
     pub(super) record: Option<(String, String)>,
     /// `leaseDurationSeconds`, which counts from the last write.
-    pub(super) span: Option<Duration>,
+    pub(super) duration: Option<Duration>,
     /// The latest time in `managedFields`, by the server's clock. Up to Kubernetes 1.24, it may be
     /// that of an earlier write.
-    pub(super) written: Option<Instant>,
+    pub(super) written_at: Option<Instant>,
     /// True if `written_at` is certainly the time of the last renewal: see [`field_manager`].
     pub(super) is_stamped: bool,
     /// In microseconds since 1970.
-    renewed: Option<i64>,
+    renew_time: Option<i64>,
     /// When another program's hold expires, as measured by this client.
-    pub(super) end: Option<Instant>,
+    pub(super) foreign_expiry: Option<Instant>,
 }
 
 impl Lease {
     /// Returns `None` without a numeric `resourceVersion`, which every server sets.
-    pub(super) fn read(lease: &Value) -> Option<Lease> {
-        let (about, spec) = (&lease["metadata"], &lease["spec"]);
-        let (notes, holder) = (&about["annotations"], spec["holderIdentity"].as_str());
+    pub(super) fn parse(lease: &Value) -> Option<Lease> {
+        let (metadata, spec) = (&lease["metadata"], &lease["spec"]);
+        let (annotations, holder) = (&metadata["annotations"], spec["holderIdentity"].as_str());
         let holder = holder.unwrap_or_default().to_owned();
-        let text = |name: &str| notes[name].as_str().map(str::to_owned);
-        let is_ours = !holder.is_empty() && text(HOLDER).as_ref() == Some(&holder);
-        let fields = || about["managedFields"].as_array().into_iter().flatten();
-        let own = manager(lease);
-        let renewed =
+        let annotation = |name: &str| annotations[name].as_str().map(str::to_owned);
+        let is_ours = !holder.is_empty() && annotation(HOLDER_KEY).as_ref() == Some(&holder);
+        let fields = || metadata["managedFields"].as_array().into_iter().flatten();
+        let own_manager = field_manager(lease);
+        let renew_time =
             spec["renewTime"].as_str().and_then(|it| DateTime::parse_from_rfc3339(it).ok());
         Some(Lease {
-            write: number(about["resourceVersion"].as_str()?)?,
+            write_number: parse_version(metadata["resourceVersion"].as_str()?)?,
             holder,
             transitions: spec["leaseTransitions"].as_i64().unwrap_or(0),
-            is_adopted: about["labels"][LABEL].as_str() != Some("created"),
-            record: text(NAME).zip(text(RECORD)).filter(|_| is_ours),
-            span: spec["leaseDurationSeconds"].as_u64().map(Duration::from_secs),
-            written: fields().filter_map(|field| time(&field["time"])).max(),
-            is_stamped: fields().any(|field| field["manager"] == own && field["time"].is_string()),
-            renewed: renewed.map(|renewed| renewed.timestamp_micros()),
-            end: None,
+            is_adopted: metadata["labels"][LABEL_KEY].as_str() != Some("created"),
+            record: annotation(NAME_KEY).zip(annotation(RECORD_KEY)).filter(|_| is_ours),
+            duration: spec["leaseDurationSeconds"].as_u64().map(Duration::from_secs),
+            written_at: fields().filter_map(|field| parse_time(&field["time"])).max(),
+            is_stamped: fields()
+                .any(|field| field["manager"] == own_manager && field["time"].is_string()),
+            renew_time: renew_time.map(|renewed| renewed.timestamp_micros()),
+            foreign_expiry: None,
         })
     }
 }
 
-pub(super) fn time(field: &Value) -> Option<Instant> {
+pub(super) fn parse_time(field: &Value) -> Option<Instant> {
     http::from_unix_secs(DateTime::parse_from_rfc3339(field.as_str()?).ok()?.timestamp())
 }
 
 /// Returns the field manager for a write, derived from its `renewTime`. Kubernetes 1.24 timestamps
 /// only a manager's first write, so each write uses a new manager. The name then proves that a
 /// timestamp belongs to the current `renewTime`.
-pub(super) fn manager(lease: &Value) -> String {
+pub(super) fn field_manager(lease: &Value) -> String {
     let renewed = lease["spec"]["renewTime"].as_str().unwrap_or_default();
     format!("leasehold-{}", renewed.replace(|c: char| !c.is_ascii_digit(), ""))
 }
 
 /// Converts a `resourceVersion` to a write number, which increases across all objects.
-fn number(version: &str) -> Option<u64> {
-    Some(version.parse::<u64>().ok()?.saturating_mul(TOKENS))
+fn parse_version(version: &str) -> Option<u64> {
+    Some(version.parse::<u64>().ok()?.saturating_mul(TOKENS_PER_WRITE))
 }
 
 /// The inverse of [`parse_version`].
-pub(super) fn version(write: u64) -> String {
-    (write / TOKENS).to_string()
+pub(super) fn resource_version(write: u64) -> String {
+    (write / TOKENS_PER_WRITE).to_string()
 }
 
 /// Builds the lease that replaces `previous` and holds `record`. `now` is in µs since 1970.
 pub(super) fn with_record(
     name: &ResourceName,
     record: &str,
-    before: Option<&Lease>,
+    previous: Option<&Lease>,
     now: u64,
 ) -> Value {
     let view = Record::read(record, TIME_ZERO, 1).unwrap_or_default().view(TIME_ZERO);
-    let left = view.holders.iter().chain(&view.waiters).map(|claim| claim.left).max();
-    let since = view.holders.first().map_or(Duration::ZERO, |holder| holder.since);
+    let remaining = view.holders.iter().chain(&view.waiters).map(|claim| claim.left).max();
+    let held_for = view.holders.first().map_or(Duration::ZERO, |holder| holder.since);
     let stored = Stored { version: 1, token_base: 1, text: record.to_owned(), ..Stored::absent() };
-    let seen = text::inspect(name.clone(), &stored);
-    let seen = seen.unwrap_or_else(|_| Inspection::free(name.clone()));
-    let holder = match seen.holders.iter().find_map(|holder| holder.about.as_ref()) {
+    let inspection = text::inspect(name.clone(), &stored);
+    let inspection = inspection.unwrap_or_else(|_| Inspection::free(name.clone()));
+    let holder = match inspection.holders.iter().find_map(|holder| holder.about.as_ref()) {
         Some(client) => format!("{}/{}/{}", client.host, client.program, client.pid),
         None => "leasehold".to_owned(),
     };
-    let is_same = before.is_some_and(|before| before.holder == holder);
-    let transitions = before.map_or(0, |before| before.transitions + i64::from(!is_same));
-    let kind = if before.is_some_and(|before| before.is_adopted) { "adopted" } else { "created" };
-    let time = |micros: u64| {
+    let is_same = previous.is_some_and(|previous| previous.holder == holder);
+    let transitions = previous.map_or(0, |previous| previous.transitions + i64::from(!is_same));
+    let origin =
+        if previous.is_some_and(|previous| previous.is_adopted) { "adopted" } else { "created" };
+    let format_time = |micros: u64| {
         let time = DateTime::<Utc>::from_timestamp_micros(micros.cast_signed()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
     };
     // Each write must change `renewTime`, for other elections and for `field_manager`.
-    let now = now + u64::from(before.is_some_and(|it| it.renewed == Some(now.cast_signed())));
-    let began = now.saturating_sub(u64::try_from(since.as_micros()).unwrap_or(0));
+    let now = now + u64::from(previous.is_some_and(|it| it.renew_time == Some(now.cast_signed())));
+    let acquired = now.saturating_sub(u64::try_from(held_for.as_micros()).unwrap_or(0));
     json!({
         "metadata": {
-            "labels": { LABEL: kind },
-            "annotations": { NAME: name.as_str(), RECORD: record, HOLDER: holder },
+            "labels": { LABEL_KEY: origin },
+            "annotations": { NAME_KEY: name.as_str(), RECORD_KEY: record, HOLDER_KEY: holder },
         },
         "spec": {
             "holderIdentity": holder,
-            "leaseDurationSeconds": left.unwrap_or_default().as_secs() + 1,
-            "acquireTime": time(began),
-            "renewTime": time(now),
+            "leaseDurationSeconds": remaining.unwrap_or_default().as_secs() + 1,
+            "acquireTime": format_time(acquired),
+            "renewTime": format_time(now),
             "leaseTransitions": transitions,
         },
     })
 }
 
 /// Returns the patch that removes the record from a lease that another program created.
-pub(super) fn without_record() -> Value {
+pub(super) fn remove_record_patch() -> Value {
     json!({
         "metadata": {
-            "labels": { LABEL: null },
-            "annotations": { NAME: null, RECORD: null, HOLDER: null },
+            "labels": { LABEL_KEY: null },
+            "annotations": { NAME_KEY: null, RECORD_KEY: null, HOLDER_KEY: null },
         },
         "spec": { "holderIdentity": null },
     })
@@ -164,17 +166,20 @@ mod tests {
     }
 
     #[test]
-    fn a_record_counts_until_another_client_takes_the_lease() {
-        let own = Lease::read(&lease("")).unwrap();
-        assert_eq!(own.record, Some(("a:b".to_owned(), String::new())));
-        assert_eq!((own.write, own.written), (7 * TOKENS, http::from_unix_secs(1_700_000_005)));
-        assert!(!own.is_adopted && version(own.write) == "7");
-        let taken = Lease::read(&lease("pod-7_uuid")).unwrap();
+    fn record_is_valid_until_another_program_takes_lease() {
+        let ours = Lease::parse(&lease("")).unwrap();
+        assert_eq!(ours.record, Some(("a:b".to_owned(), String::new())));
+        assert_eq!(
+            (ours.write_number, ours.written_at),
+            (7 * TOKENS_PER_WRITE, http::from_unix_secs(1_700_000_005))
+        );
+        assert!(!ours.is_adopted && resource_version(ours.write_number) == "7");
+        let taken = Lease::parse(&lease("pod-7_uuid")).unwrap();
         assert_eq!((taken.record, &*taken.holder), (None, "pod-7_uuid"));
     }
 
     #[test]
-    fn times_have_the_form_of_kubernetes() {
+    fn times_use_kubernetes_format() {
         assert_eq!(lease("")["spec"]["renewTime"], "2023-11-14T22:13:20.000000Z");
     }
 }

@@ -27,9 +27,9 @@ use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use crate::world::{Unpoisoned, World};
-use api::{Api, ApiReply};
+use api::{Api, ApiResponse};
 use cluster::{Cluster, LeaseNames};
-use lease::{LABEL, Lease, manager, version, with_record, without_record};
+use lease::{LABEL_KEY, Lease, field_manager, remove_record_patch, resource_version, with_record};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Blocker, Instant, ResourceName};
 use reqwest::Method;
@@ -37,7 +37,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use watch::Followed;
+use watch::LeaseWatches;
 
 /// Connects to the cluster that kubectl would use: `kubernetes://NAMESPACE`, also `?context=NAME`,
 /// `?kubeconfig=FILE`, `?in_cluster=false` and `?lease_names=literal`. In a pod, its service account is enough.
@@ -49,23 +49,23 @@ use watch::Followed;
 /// # Cancel safety
 /// If the future is dropped, its request stops within 10 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let failed = |error: Error| error.on(Kubernetes::NAME);
-    let address = cluster::read(url).map_err(failed)?;
-    let cluster = Cluster::find(&address).map_err(failed)?;
+    let tag_error = |error: Error| error.on(Kubernetes::NAME);
+    let address = cluster::parse_url(url).map_err(tag_error)?;
+    let cluster = Cluster::find(&address).map_err(tag_error)?;
     let shared = Arc::new(Namespace {
-        api: Api::new(cluster, &context.world).map_err(failed)?,
+        api: Api::new(cluster, &context.world).map_err(tag_error)?,
         lease_names: address.lease_names,
         world: context.world.clone(),
-        measured: LeaseTracker::default(),
+        leases: LeaseTracker::default(),
         clock: StoreClock::default(),
-        stamps_updates: OnceLock::new(),
-        known: Mutex::default(),
-        followed: Followed::default(),
+        has_timestamps: OnceLock::new(),
+        cache: Mutex::default(),
+        watches: LeaseWatches::default(),
     });
-    let (tried, read_only) = (Arc::clone(&shared), context.events.is_read_only());
-    http::open(&context.world, || false, async move { check_access(&tried.api, read_only).await })
+    let (cloned, read_only) = (Arc::clone(&shared), context.events.is_read_only());
+    http::open(&context.world, || false, async move { check_access(&cloned.api, read_only).await })
         .await
-        .map_err(|error| failed(error.with_server(shared.api.place())))?;
+        .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }
@@ -73,35 +73,35 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 /// Returns the namespace of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
-    Ok(cluster::read(url)?.namespace)
+    Ok(cluster::parse_url(url)?.namespace)
 }
 
 /// Checks the namespace and the user's permissions. Only a dry run shows that a namespace is missing,
 /// so a read-only client tries it too.
 async fn check_access(api: &Api, read_only: bool) -> Result<(), Error> {
-    match try_to_create(api).await {
+    match dry_run_create(api).await {
         Err(error) if read_only && error.kind() == ErrorKind::Permission => {
-            api.call(Method::GET, &api.leases("?limit=1"), None).await.map(drop)
+            api.call(Method::GET, &api.leases_path("?limit=1"), None).await.map(drop)
         }
-        tried => tried.map(drop),
+        result => result.map(drop),
     }
 }
 
 /// Creates a lease in a dry run, which leaves nothing behind. Returns the server's time.
-async fn try_to_create(api: &Api) -> Result<Option<Instant>, Error> {
+async fn dry_run_create(api: &Api) -> Result<Option<Instant>, Error> {
     let mut trial = new_lease("leasehold-trial");
     trial["spec"] = json!({});
-    match api.call(Method::POST, &api.leases("?dryRun=All"), Some(&trial)).await? {
-        ApiReply::Missing => Err(api.no_namespace()),
-        ApiReply::Done(lease) => Ok(lease::time(&lease["metadata"]["creationTimestamp"])),
-        ApiReply::Conflict => Ok(None),
+    match api.call(Method::POST, &api.leases_path("?dryRun=All"), Some(&trial)).await? {
+        ApiResponse::Missing => Err(api.missing_namespace()),
+        ApiResponse::Done(lease) => Ok(lease::parse_time(&lease["metadata"]["creationTimestamp"])),
+        ApiResponse::Conflict => Ok(None),
     }
 }
 
 /// True if each update moves the time in `managedFields`, as it does since Kubernetes 1.25.
-async fn stamps_updates(api: &Api) -> Result<bool, Error> {
+async fn timestamps_updates(api: &Api) -> Result<bool, Error> {
     let version = match api.call(Method::GET, "/version", None).await {
-        Ok(ApiReply::Done(version)) => version,
+        Ok(ApiResponse::Done(version)) => version,
         Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
         _ => return Ok(false),
     };
@@ -124,19 +124,19 @@ struct Namespace {
     api: Api,
     lease_names: Option<LeaseNames>,
     world: World,
-    measured: LeaseTracker,
+    leases: LeaseTracker,
     clock: StoreClock,
     /// The cached result of [`timestamps_updates`].
-    stamps_updates: OnceLock<bool>,
+    has_timestamps: OnceLock<bool>,
     /// The leases that this client has read or written.
-    known: Mutex<HashMap<ResourceName, Lease>>,
-    followed: Followed,
+    cache: Mutex<HashMap<ResourceName, Lease>>,
+    watches: LeaseWatches,
 }
 
 /// A cache miss costs one more request.
-const MOST_KNOWN: usize = 10_000;
+const MAX_CACHED_LEASES: usize = 10_000;
 
-const TOKENS: u64 = Tokens::PER_WRITE as u64;
+const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
 impl Namespace {
     fn lease_name(&self, name: &ResourceName) -> String {
@@ -145,41 +145,43 @@ impl Namespace {
         if is_literal { name.to_owned() } else { encode_name(name) }
     }
 
-    fn remember(&self, name: &ResourceName, lease: Lease) {
-        let mut known = self.known.locked();
-        if known.len() >= MOST_KNOWN {
-            known.clear();
+    fn cache_lease(&self, name: &ResourceName, lease: Lease) {
+        let mut cache = self.cache.locked();
+        if cache.len() >= MAX_CACHED_LEASES {
+            cache.clear();
         }
         // Watch events may arrive late.
-        if known.get(name).is_none_or(|last| last.write <= lease.write) {
-            known.insert(name.clone(), lease);
+        if cache.get(name).is_none_or(|last| last.write_number <= lease.write_number) {
+            cache.insert(name.clone(), lease);
         }
     }
 
     /// Converts a lease to the lock's current state. The flag is true if reading the server's clock
     /// would probably make a hold or a queue entry expire sooner.
-    fn stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
-        let (version, now, times) = (lease.write, leases::now(&self.world), self.times(&lease));
+    fn to_stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
+        let (version, now, times) =
+            (lease.write_number, leases::now(&self.world), self.store_times(&lease));
         let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
-        let found = match lease.record.clone() {
+        let result = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
-                let why = format!("the lock {other:?} maps to the same Lease: use another name");
-                Err(Error::config(why))
+                let message =
+                    format!("the lock {other:?} maps to the same Lease: use another name");
+                Err(Error::config(message))
             }
             Some((_, text)) => {
-                let stored = self.measured.measure_with_clock(name, Stored { text, ..free }, times);
-                Ok((stored, self.measured.is_overdue(name, now, times)))
+                let stored = self.leases.measure_with_clock(name, Stored { text, ..free }, times);
+                Ok((stored, self.leases.is_overdue(name, now, times)))
             }
             None if lease.holder.is_empty() => Ok((free, false)),
-            None => Ok(self.foreign(name, &mut lease, free, times)),
+            None => Ok(self.foreign_to_stored(name, &mut lease, free, times)),
         };
-        self.remember(name, lease);
-        found
+        self.cache_lease(name, lease);
+        result
     }
 
     /// Like `to_stored`, for a lease that another program holds. It expires once it is unchanged
     /// for its duration, and never if it has none.
-    fn foreign(
+    fn foreign_to_stored(
         &self,
         name: &ResourceName,
         lease: &mut Lease,
@@ -187,104 +189,110 @@ impl Namespace {
         times: StoreTimes,
     ) -> (Stored, bool) {
         let now = free.now;
-        let stamp = times.written.zip(lease.span).map(|(written, span)| written + span);
-        let is_same = |it: &&Lease| it.write == lease.write;
-        let known = self.known.locked().get(name).filter(is_same).and_then(|it| it.end);
-        let by_stamp = stamp.map(|stamp| now + stamp.since(times.now));
-        lease.end =
-            [known, lease.span.map(|span| now + span), by_stamp].into_iter().flatten().min();
-        let lease_left = lease.end.map(|end| end.since(now));
+        let server_end =
+            times.written.zip(lease.duration).map(|(on_written, duration)| on_written + duration);
+        let is_same = |it: &&Lease| it.write_number == lease.write_number;
+        let cached_end =
+            self.cache.locked().get(name).filter(is_same).and_then(|it| it.foreign_expiry);
+        let local_end = server_end.map(|end| now + end.since(times.now));
+        lease.foreign_expiry =
+            [cached_end, lease.duration.map(|duration| now + duration), local_end]
+                .into_iter()
+                .flatten()
+                .min();
+        let lease_left = lease.foreign_expiry.map(|end| end.since(now));
         if lease_left == Some(Duration::ZERO) {
             return (free, false);
         }
-        let is_overdue = stamp.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
+        let is_overdue =
+            server_end.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
         let (text, blocker) = (lease.holder.clone(), Some(Blocker { by: None, lease_left }));
         (Stored { version: Stored::FOREIGN_VERSION, text, blocker, ..free }, is_overdue)
     }
 
-    fn times(&self, lease: &Lease) -> StoreTimes {
-        let times = self.clock.times(&self.api.http, lease.written);
-        let is_trusted = lease.is_stamped || self.stamps_updates.get() == Some(&true);
+    fn store_times(&self, lease: &Lease) -> StoreTimes {
+        let times = self.clock.times(&self.api.http, lease.written_at);
+        let is_trusted = lease.is_stamped || self.has_timestamps.get() == Some(&true);
         StoreTimes { written: times.written.filter(|_| is_trusted), ..times }
     }
 
     /// Like `to_stored`, but fetches the server's version and clock if they affect the result.
-    async fn verified(&self, name: &ResourceName, lease: Lease) -> Result<Stored, Error> {
+    async fn resolve(&self, name: &ResourceName, lease: Lease) -> Result<Stored, Error> {
         let is_foreign = !lease.is_stamped && !lease.holder.is_empty();
         if is_foreign
-            && self.stamps_updates.get().is_none()
-            && let Ok(stamps) = stamps_updates(&self.api).await
+            && self.has_timestamps.get().is_none()
+            && let Ok(supported) = timestamps_updates(&self.api).await
         {
-            self.stamps_updates.get_or_init(|| stamps);
+            self.has_timestamps.get_or_init(|| supported);
         }
-        let (stored, is_overdue) = self.stored(name, lease.clone())?;
+        let (stored, is_overdue) = self.to_stored(name, lease.clone())?;
         if !is_overdue {
             return Ok(stored);
         }
-        self.clock.refresh(&self.api.http, try_to_create(&self.api)).await;
-        Ok(self.stored(name, lease)?.0)
+        self.clock.refresh(&self.api.http, dry_run_create(&self.api)).await;
+        Ok(self.to_stored(name, lease)?.0)
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let path = self.api.leases(&format!("/{}", self.lease_name(name)));
+        let path = self.api.leases_path(&format!("/{}", self.lease_name(name)));
         let lease = match self.api.call(Method::GET, &path, None).await? {
-            ApiReply::Done(lease) => Lease::read(&lease),
-            ApiReply::Missing | ApiReply::Conflict => None,
+            ApiResponse::Done(lease) => Lease::parse(&lease),
+            ApiResponse::Missing | ApiResponse::Conflict => None,
         };
         let Some(lease) = lease else {
-            self.known.locked().remove(name);
-            self.measured.forget(name);
+            self.cache.locked().remove(name);
+            self.leases.forget(name);
             return Ok(Stored::absent());
         };
-        self.verified(name, lease).await
+        self.resolve(name, lease).await
     }
 
     /// Writes a record to the cached lease, or to a new one. Returns `None` on a conflict.
     async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
-        let (known, object) = (self.known.locked().get(name).cloned(), self.lease_name(name));
-        let path = self.api.leases(&format!("/{object}"));
-        let fields = || with_record(name, text, known.as_ref(), self.api.http.server_micros());
-        let Some(before) = &known else {
-            let mut lease = new_lease(&object);
+        let (cached, object_name) = (self.cache.locked().get(name).cloned(), self.lease_name(name));
+        let path = self.api.leases_path(&format!("/{object_name}"));
+        let fields = || with_record(name, text, cached.as_ref(), self.api.http.server_micros());
+        let Some(previous) = &cached else {
+            let mut lease = new_lease(&object_name);
             let fields = fields();
             lease["spec"] = fields["spec"].clone();
             for part in ["labels", "annotations"] {
                 lease["metadata"][part] = fields["metadata"][part].clone();
             }
-            let path = self.api.leases(&format!("?fieldManager={}", manager(&lease)));
+            let path = self.api.leases_path(&format!("?fieldManager={}", field_manager(&lease)));
             return match self.api.call(Method::POST, &path, Some(&lease)).await? {
-                ApiReply::Done(lease) => Ok(self.written(name, &lease)),
-                ApiReply::Conflict => Ok(None),
-                ApiReply::Missing => Err(self.api.no_namespace()),
+                ApiResponse::Done(lease) => Ok(self.on_written(name, &lease)),
+                ApiResponse::Conflict => Ok(None),
+                ApiResponse::Missing => Err(self.api.missing_namespace()),
             };
         };
-        if text.is_empty() && !before.is_adopted {
+        if text.is_empty() && !previous.is_adopted {
             let condition = json!({
                 "apiVersion": "v1", "kind": "DeleteOptions",
-                "preconditions": { "resourceVersion": version(before.write) },
+                "preconditions": { "resourceVersion": resource_version(previous.write_number) },
             });
             let deleted = self.api.call(Method::DELETE, &path, Some(&condition)).await?;
-            if !matches!(deleted, ApiReply::Done(_)) {
+            if !matches!(deleted, ApiResponse::Done(_)) {
                 return Ok(None);
             }
-            self.known.locked().remove(name);
+            self.cache.locked().remove(name);
             // The next lease has a larger version than this write.
-            return Ok(Some(before.write + TOKENS));
+            return Ok(Some(previous.write_number + TOKENS_PER_WRITE));
         }
-        let mut change = if text.is_empty() { without_record() } else { fields() };
-        change["metadata"]["resourceVersion"] = version(before.write).into();
-        let path = format!("{path}?fieldManager={}", manager(&change));
+        let mut change = if text.is_empty() { remove_record_patch() } else { fields() };
+        change["metadata"]["resourceVersion"] = resource_version(previous.write_number).into();
+        let path = format!("{path}?fieldManager={}", field_manager(&change));
         match self.api.call(Method::PATCH, &path, Some(&change)).await? {
-            ApiReply::Done(lease) => Ok(self.written(name, &lease)),
-            ApiReply::Conflict | ApiReply::Missing => Ok(None),
+            ApiResponse::Done(lease) => Ok(self.on_written(name, &lease)),
+            ApiResponse::Conflict | ApiResponse::Missing => Ok(None),
         }
     }
 
     /// Caches the lease that a write returned, and returns its write number.
-    fn written(&self, name: &ResourceName, lease: &Value) -> Option<u64> {
-        let lease = Lease::read(lease)?;
-        let write = lease.write;
-        self.remember(name, lease);
+    fn on_written(&self, name: &ResourceName, lease: &Value) -> Option<u64> {
+        let lease = Lease::parse(lease)?;
+        let write = lease.write_number;
+        self.cache_lease(name, lease);
         Some(write)
     }
 }
@@ -303,13 +311,13 @@ impl RecordStore for Kubernetes {
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         let times = self.shared.clock.times(&self.shared.api.http, None);
         self.shared
-            .measured
+            .leases
             .with_likely_ends(name, stored, times)
             .filter(|_| stored.blocker.is_none())
     }
 
     async fn wait_for_push(&self) {
-        self.shared.followed.changed.notified().await;
+        self.shared.watches.changed.notified().await;
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -330,23 +338,23 @@ impl RecordStore for Kubernetes {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
-        let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
-        let is_new = !text.is_empty() && !shared.known.locked().contains_key(name);
+        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.world));
+        let is_new = !text.is_empty() && !shared.cache.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
-            shared.measured.on_write(name, text, (write, sent));
+            shared.leases.on_write(name, text, (write, sent_at));
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
-        let is_last =
-            shared.known.locked().get(name).is_some_and(|last| last.write == change.version);
-        let text = shared.measured.add_stamps(name, change.text);
-        if is_last && let Some(write) = shared.write(name, &text).await? {
-            let base = change.time_base.unwrap_or(sent);
-            shared.measured.on_write(name, &text, (write, base));
+        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.world));
+        let is_current =
+            shared.cache.locked().get(name).is_some_and(|last| last.write_number == change.version);
+        let text = shared.leases.add_stamps(name, change.text);
+        if is_current && let Some(write) = shared.write(name, &text).await? {
+            let base = change.time_base.unwrap_or(sent_at);
+            shared.leases.on_write(name, &text, (write, base));
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)
@@ -358,29 +366,29 @@ impl RecordStore for Kubernetes {
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
         let (shared, name) = (Arc::clone(&self.shared), name.clone());
-        let before = shared.last_seen(&name);
+        let initial = shared.last_seen(&name);
         Ok(Box::pin(async move {
             // This sends no request: it keeps the watch open and reads its last event.
-            while shared.last_seen(&name) == before {
+            while shared.last_seen(&name) == initial {
                 shared.world.sleep(Duration::from_millis(50)).await;
             }
         }))
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let (shared, selector) = (&self.shared, LABEL.replace('/', "%2F"));
-        let path = shared.api.leases(&format!("?labelSelector={selector}"));
-        let ApiReply::Done(found) = shared.api.call(Method::GET, &path, None).await? else {
+        let (shared, selector) = (&self.shared, LABEL_KEY.replace('/', "%2F"));
+        let path = shared.api.leases_path(&format!("?labelSelector={selector}"));
+        let ApiResponse::Done(list) = shared.api.call(Method::GET, &path, None).await? else {
             // Even a namespace that does not exist has an empty list.
             return Err(Error::unavailable("the server does not serve the API of leases"));
         };
         let mut records = Vec::new();
-        for lease in found["items"].as_array().into_iter().flatten().filter_map(Lease::read) {
+        for lease in list["items"].as_array().into_iter().flatten().filter_map(Lease::parse) {
             let name = lease.record.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
             // Skip invalid names: no Leasehold client wrote them.
             let Ok(resource) = ResourceName::stored(&name) else { continue };
             if name.as_str() > after {
-                records.push((name, shared.verified(&resource, lease).await?));
+                records.push((name, shared.resolve(&resource, lease).await?));
             }
         }
         records.sort_by(|one, other| one.0.cmp(&other.0));

@@ -1,9 +1,9 @@
 //! Finds the credentials of each cloud where its own tools look for them.
 
-use super::credentials::{Renewing, Source};
-use super::issuer::Issuer;
+use super::credentials::{RenewingProvider, SharedProvider};
+use super::issuer::IssuerClient;
 use super::profile::Profile;
-use super::transport::{Transport, explain};
+use super::transport::{Transport, to_error};
 use crate::error::Error;
 use crate::net::file;
 use crate::url::settings::StoreUrl;
@@ -19,7 +19,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-pub(super) struct Opening<'a> {
+pub(super) struct BucketOpener<'a> {
     /// Its `hosts` is the bucket's name.
     pub(super) url: &'a StoreUrl,
     /// A custom endpoint, or `None` for the cloud's own.
@@ -28,15 +28,15 @@ pub(super) struct Opening<'a> {
 }
 
 /// An open bucket, and warnings about its settings.
-pub(super) type Opened = (Arc<dyn ObjectStore>, Vec<String>);
+pub(super) type OpenedBucket = (Arc<dyn ObjectStore>, Vec<String>);
 
-impl Opening<'_> {
+impl BucketOpener<'_> {
     /// Fails with `Config` for invalid host settings, and with `Permission` without credentials.
-    pub(super) fn s3(mut self) -> Result<Opened, Error> {
+    pub(super) fn open_s3(mut self) -> Result<OpenedBucket, Error> {
         use AmazonS3ConfigKey as Key;
 
         check_settings::<Key>("AWS_")?;
-        let builder = settings("AWS_")
+        let builder = env_settings("AWS_")
             .fold(AmazonS3Builder::new(), |it, (key, value)| it.with_config(key, value));
         let mut builder = builder
             .with_bucket_name(&self.url.hosts)
@@ -49,7 +49,7 @@ impl Opening<'_> {
         #[cfg(feature = "_simulation")]
         if crate::world::simulation::current().is_some() {
             let builder = builder.with_skip_signature(true).with_http_connector(self.transport);
-            return Ok((Arc::new(builder.build().map_err(unusable)?), Vec::new()));
+            return Ok((Arc::new(builder.build().map_err(settings_error)?), Vec::new()));
         }
         let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
         let has = |key| builder.get_config_value(&key).is_some();
@@ -64,7 +64,7 @@ impl Opening<'_> {
             builder = builder.with_region(region);
         }
         let builder = self.with_aws_credentials(builder, profile)?;
-        let store = builder.with_http_connector(self.transport).build().map_err(unusable)?;
+        let store = builder.with_http_connector(self.transport).build().map_err(settings_error)?;
         Ok((Arc::new(store), Vec::from_iter(warning)))
     }
 
@@ -78,17 +78,17 @@ impl Opening<'_> {
         use AmazonS3ConfigKey as Key;
 
         let has = |key| builder.get_config_value(&key).is_some();
-        let is_named = self.url.get("credentials").or(self.url.get("profile")).is_some();
+        let is_explicit = self.url.get("credentials").or(self.url.get("profile")).is_some();
         // Exported variables replace a profile that needs a login, as its error message advises.
         let is_exported = profile.needs_login() && profile.credential().is_err();
-        if has(Key::AccessKeyId) && (!is_named || is_exported) {
+        if has(Key::AccessKeyId) && (!is_explicit || is_exported) {
             self.transport.has_fixed_credentials = true;
             return Ok(builder);
         }
-        if !is_named && is_true("AWS_SKIP_SIGNATURE") {
+        if !is_explicit && env_flag("AWS_SKIP_SIGNATURE") {
             return Ok(builder);
         }
-        if !is_named && has(Key::WebIdentityTokenFile) {
+        if !is_explicit && has(Key::WebIdentityTokenFile) {
             profile.check_exists()?;
             if !has(Key::RoleArn) {
                 return Err(Error::config("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN too"));
@@ -97,30 +97,32 @@ impl Opening<'_> {
             builder = builder
                 .with_config(Key::WebIdentityTokenFile, file)
                 .with_config(Key::RoleArn, role);
-        } else if is_named || profile.has_credentials() || profile.needs_login() {
+        } else if is_explicit || profile.has_credentials() || profile.needs_login() {
             profile.check_exists().and_then(|()| profile.credential())?;
             return Ok(builder.with_credentials(Arc::new(profile)));
         } else {
             profile.check_exists()?;
         }
-        let (builder, issuer) = aws_role(builder, self.issuer())?;
-        let source = builder.clone().with_http_connector(issuer).build().map_err(unusable)?;
-        Ok(builder.with_credentials(self.renewing(source.credentials())))
+        let (builder, issuer) = with_aws_role(builder, self.issuer())?;
+        let source = builder.clone().with_http_connector(issuer).build().map_err(settings_error)?;
+        Ok(builder.with_credentials(self.with_renewal(source.credentials())))
     }
 
     /// Fails with `Config` for invalid host settings.
-    pub(super) fn google(mut self) -> Result<Opened, Error> {
+    pub(super) fn open_google(mut self) -> Result<OpenedBucket, Error> {
         use GoogleConfigKey as Key;
 
-        let named = self.url.get("credentials");
+        let explicit = self.url.get("credentials");
         // CI pipelines also use these names for an account's e-mail address.
-        let plain = variable("SERVICE_ACCOUNT").map(|file| (Key::ServiceAccount, file));
-        let is_meant = |(key, value): &(Key, String)| match key {
-            Key::ServiceAccount => named.is_none() && json(value)["private_key"].is_string(),
-            Key::ServiceAccountKey => named.is_none(),
+        let unprefixed = env_var("SERVICE_ACCOUNT").map(|file| (Key::ServiceAccount, file));
+        let applies = |(key, value): &(Key, String)| match key {
+            Key::ServiceAccount => {
+                explicit.is_none() && read_json(value)["private_key"].is_string()
+            }
+            Key::ServiceAccountKey => explicit.is_none(),
             _ => true,
         };
-        let settings = plain.into_iter().chain(settings("GOOGLE_")).filter(is_meant);
+        let settings = unprefixed.into_iter().chain(env_settings("GOOGLE_")).filter(applies);
         let builder = settings
             .fold(GoogleCloudStorageBuilder::new(), |it, (key, value)| it.with_config(key, value));
         let mut builder = builder.with_bucket_name(&self.url.hosts).with_retry(no_retries());
@@ -130,77 +132,87 @@ impl Opening<'_> {
         let has = |key| builder.get_config_value(&key).is_some();
         let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
         // gcloud's variable for a login that lasts for one job.
-        let token = if named.is_none() { secret("CLOUDSDK_AUTH_ACCESS_TOKEN")? } else { None };
-        if let Some(token) = token.or(secret("GOOGLE_BEARER_TOKEN")?) {
+        let token =
+            if explicit.is_none() { env_secret("CLOUDSDK_AUTH_ACCESS_TOKEN")? } else { None };
+        if let Some(token) = token.or(env_secret("GOOGLE_BEARER_TOKEN")?) {
             self.transport.has_fixed_credentials = true;
             builder = builder.with_bearer_token(token);
         } else {
-            if let Some(file) = google_credentials(named).filter(|_| !has_key) {
-                builder = builder.with_application_credentials(supported(file)?);
+            if let Some(file) = google_credentials(explicit).filter(|_| !has_key) {
+                builder = builder.with_application_credentials(check_supported(file)?);
             }
             let source = builder.clone().with_http_connector(self.issuer()).build();
-            builder =
-                builder.with_credentials(self.renewing(source.map_err(unusable)?.credentials()));
+            builder = builder
+                .with_credentials(self.with_renewal(source.map_err(settings_error)?.credentials()));
         }
-        let store = builder.with_http_connector(self.transport).build().map_err(unusable)?;
+        let store = builder.with_http_connector(self.transport).build().map_err(settings_error)?;
         Ok((Arc::new(store), Vec::new()))
     }
 
     /// Fails with `Config` for invalid host settings.
-    pub(super) fn azure(self) -> Result<Opened, Error> {
+    pub(super) fn open_azure(self) -> Result<OpenedBucket, Error> {
         use AzureConfigKey as Key;
 
         check_settings::<Key>("AZURE_")?;
-        let builder = settings("AZURE_")
+        let builder = env_settings("AZURE_")
             .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| it.with_config(key, value));
         // `az` uses different variable names than the SDKs.
         let account = self.url.get("account").map(str::to_owned);
-        let others = [
-            (Key::AccountName, account.or_else(|| variable("AZURE_STORAGE_ACCOUNT"))),
-            (Key::AccessKey, secret("AZURE_STORAGE_KEY")?),
-            (Key::MsiEndpoint, variable("IDENTITY_ENDPOINT")),
+        let overrides = [
+            (Key::AccountName, account.or_else(|| env_var("AZURE_STORAGE_ACCOUNT"))),
+            (Key::AccessKey, env_secret("AZURE_STORAGE_KEY")?),
+            (Key::MsiEndpoint, env_var("IDENTITY_ENDPOINT")),
             (Key::Endpoint, self.endpoint.map(str::to_owned)),
         ];
-        let others = others.into_iter().filter_map(|(key, value)| Some((key, value?)));
-        let builder = others.fold(builder, |it, (key, value)| it.with_config(key, value));
+        let overrides = overrides.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let builder = overrides.fold(builder, |it, (key, value)| it.with_config(key, value));
         let builder = with_connection_string(builder);
         let builder = builder.with_container_name(&self.url.hosts).with_retry(no_retries());
         if builder.get_config_value(&Key::AccountName).is_none() {
-            let why = "the URL names no account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT";
-            return Err(Error::config(why));
+            let message =
+                "the URL names no account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT";
+            return Err(Error::config(message));
         }
-        let source = |builder: MicrosoftAzureBuilder| -> Result<Source<AzureCredential>, Error> {
-            let store = builder.with_http_connector(self.issuer()).build().map_err(unusable)?;
-            Ok(Arc::clone(store.credentials()))
-        };
-        let usual = source(builder.clone())?;
+        let source =
+            |builder: MicrosoftAzureBuilder| -> Result<SharedProvider<AzureCredential>, Error> {
+                let store =
+                    builder.with_http_connector(self.issuer()).build().map_err(settings_error)?;
+                Ok(Arc::clone(store.credentials()))
+            };
+        let standard = source(builder.clone())?;
         // Keys and service principals take precedence over `az`, and `az` over the host's identity.
         let credentials = if is_logged_in_to_azure() {
-            let by_program = source(builder.clone().with_use_azure_cli(true))?;
-            Renewing::apart(vec![by_program, usual], self.transport.renewal.clone())?
+            let from_cli = source(builder.clone().with_use_azure_cli(true))?;
+            RenewingProvider::on_own_thread(
+                vec![from_cli, standard],
+                self.transport.renewal.clone(),
+            )?
         } else {
-            self.renewing(&usual)
+            self.with_renewal(&standard)
         };
         let builder = builder.with_credentials(credentials).with_http_connector(self.transport);
-        Ok((Arc::new(builder.build().map_err(unusable)?), Vec::new()))
+        Ok((Arc::new(builder.build().map_err(settings_error)?), Vec::new()))
     }
 
-    fn issuer(&self) -> Issuer {
+    fn issuer(&self) -> IssuerClient {
         let http = Arc::clone(&self.transport.http);
-        Issuer { http, authorization: None, avoids_metadata: false }
+        IssuerClient { http, authorization: None, skip_metadata: false }
     }
 
-    fn renewing<T: Send + Sync + 'static>(&self, source: &Source<T>) -> Source<T> {
+    fn with_renewal<T: Send + Sync + 'static>(
+        &self,
+        source: &SharedProvider<T>,
+    ) -> SharedProvider<T> {
         let Transport { http, renewal, .. } = &self.transport;
-        Renewing::beside(Arc::clone(source), renewal.clone(), http.world())
+        RenewingProvider::on_runtime(Arc::clone(source), renewal.clone(), http.world())
     }
 }
 
 /// Adds the variables for the role of a container or a host that `object_store` does not read.
-fn aws_role(
+fn with_aws_role(
     mut builder: AmazonS3Builder,
-    mut issuer: Issuer,
-) -> Result<(AmazonS3Builder, Issuer), Error> {
+    mut issuer: IssuerClient,
+) -> Result<(AmazonS3Builder, IssuerClient), Error> {
     use AmazonS3ConfigKey as Key;
 
     let has = |key| builder.get_config_value(&key).is_some();
@@ -208,7 +220,7 @@ fn aws_role(
         has(Key::ContainerCredentialsFullUri) || has(Key::ContainerCredentialsRelativeUri);
     if is_container && !has(Key::ContainerAuthorizationTokenFile) && !has(Key::WebIdentityTokenFile)
     {
-        let token = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").unwrap_or_default();
+        let token = env_var("AWS_CONTAINER_AUTHORIZATION_TOKEN").unwrap_or_default();
         let mut token = HeaderValue::try_from(token).map_err(|_| {
             Error::config("AWS_CONTAINER_AUTHORIZATION_TOKEN has characters that HTTP cannot carry")
         })?;
@@ -218,30 +230,30 @@ fn aws_role(
         builder =
             builder.with_config(Key::ContainerAuthorizationTokenFile, user_paths::NULL_DEVICE);
     }
-    if let Some(endpoint) = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
+    if let Some(endpoint) = env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
-    issuer.avoids_metadata = is_true("AWS_EC2_METADATA_DISABLED");
+    issuer.skip_metadata = env_flag("AWS_EC2_METADATA_DISABLED");
     Ok((builder, issuer))
 }
 
 /// Returns the file with Google's application default credentials, if there is one.
-fn google_credentials(named: Option<&str>) -> Option<String> {
-    let of_gcloud = || {
-        let folder = variable("CLOUDSDK_CONFIG").into_iter();
+fn google_credentials(explicit: Option<&str>) -> Option<String> {
+    let from_gcloud = || {
+        let folder = env_var("CLOUDSDK_CONFIG").into_iter();
         let folders =
-            folder.chain(user_paths::config_dir(variable).map(|settings| settings + "/gcloud"));
+            folder.chain(user_paths::config_dir(env_var).map(|settings| settings + "/gcloud"));
         let mut files = folders.map(|folder| folder + "/application_default_credentials.json");
         files.find(|file| Path::new(file).exists())
     };
-    named
+    explicit
         .map(str::to_owned)
-        .or_else(|| variable("GOOGLE_APPLICATION_CREDENTIALS"))
-        .or_else(of_gcloud)
+        .or_else(|| env_var("GOOGLE_APPLICATION_CREDENTIALS"))
+        .or_else(from_gcloud)
 }
 
-fn supported(file: String) -> Result<String, Error> {
-    match json(&file)["type"].as_str() {
+fn check_supported(file: String) -> Result<String, Error> {
+    match read_json(&file)["type"].as_str() {
         None | Some("service_account" | "authorized_user") => Ok(file),
         Some(kind) => Err(Error::config(format!(
             "the credentials in {file} are of the type {kind}, which is not supported: run export CLOUDSDK_AUTH_ACCESS_TOKEN=$(gcloud auth print-access-token)"
@@ -253,7 +265,7 @@ fn supported(file: String) -> Result<String, Error> {
 fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureBuilder {
     use AzureConfigKey as Key;
 
-    let text = variable("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
+    let text = env_var("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
     let part =
         |name: &str| text.split(';').find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('='));
     let account = builder.get_config_value(&Key::AccountName);
@@ -262,8 +274,8 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
     else {
         return builder;
     };
-    let by_suffix = part("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
-    let endpoint = part("BlobEndpoint").or(by_suffix.as_deref()).filter(|_| account.is_none());
+    let from_suffix = part("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
+    let endpoint = part("BlobEndpoint").or(from_suffix.as_deref()).filter(|_| account.is_none());
     for (key, value) in [
         (Key::AccountName, Some(name)),
         (Key::AccessKey, part("AccountKey")),
@@ -280,22 +292,22 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
 /// `az logout` leaves a profile with an empty list of subscriptions behind.
 fn is_logged_in_to_azure() -> bool {
     let folder =
-        variable("AZURE_CONFIG_DIR").or_else(|| Some(user_paths::home_dir(variable)? + "/.azure"));
+        env_var("AZURE_CONFIG_DIR").or_else(|| Some(user_paths::home_dir(env_var)? + "/.azure"));
     let file = folder.map(|folder| folder + "/azureProfile.json");
     file.filter(|file| Path::new(file).exists()).is_some_and(|file| {
-        json(&file)["subscriptions"].as_array().is_none_or(|all| !all.is_empty())
+        read_json(&file)["subscriptions"].as_array().is_none_or(|all| !all.is_empty())
     })
 }
 
 /// Returns null if there is no such JSON file. A pipe is left unread for its real reader.
-fn json(path: &str) -> Value {
+fn read_json(path: &str) -> Value {
     let text = Path::new(path).is_file().then(|| file::read_text(path).ok()).flatten();
     serde_json::from_str(text.unwrap_or_default().trim_start_matches('\u{feff}'))
         .unwrap_or_default()
 }
 
 /// An empty variable counts as unset: pipelines write one for each secret that is missing.
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     trimmed(&env::var(name).ok()?)
 }
 
@@ -305,11 +317,11 @@ fn trimmed(value: &str) -> Option<String> {
 }
 
 /// Reads a variable that may become a header: `object_store` panics on a control character there.
-fn secret(name: &str) -> Result<Option<String>, Error> {
-    variable(name).map(|value| printable(name, value)).transpose()
+fn env_secret(name: &str) -> Result<Option<String>, Error> {
+    env_var(name).map(|value| check_printable(name, value)).transpose()
 }
 
-fn printable(name: &str, value: String) -> Result<String, Error> {
+fn check_printable(name: &str, value: String) -> Result<String, Error> {
     if value.contains(char::is_control) {
         return Err(Error::config(format!(
             "{name} contains a line break or another control character: set it to the value alone"
@@ -323,19 +335,19 @@ fn check_settings<K: FromStr>(prefix: &str) -> Result<(), Error> {
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     names
         .filter(|name| name.starts_with(prefix) && name.to_ascii_lowercase().parse::<K>().is_ok())
-        .try_for_each(|name| secret(&name).map(drop))
+        .try_for_each(|name| env_secret(&name).map(drop))
 }
 
-fn is_true(name: &str) -> bool {
-    let words = ["true", "1", "on", "yes", "y"];
-    variable(name).is_some_and(|value| words.contains(&&*value.to_ascii_lowercase()))
+fn env_flag(name: &str) -> bool {
+    let truthy = ["true", "1", "on", "yes", "y"];
+    env_var(name).is_some_and(|value| truthy.contains(&&*value.to_ascii_lowercase()))
 }
 
 /// Returns the variables with this prefix that `object_store` knows.
-fn settings<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
+fn env_settings<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
     env::vars_os().filter_map(move |(name, _)| {
         let name = name.to_str().filter(|name| name.starts_with(prefix))?;
-        Some((name.to_ascii_lowercase().parse().ok()?, variable(name)?))
+        Some((name.to_ascii_lowercase().parse().ok()?, env_var(name)?))
     })
 }
 
@@ -344,11 +356,13 @@ fn no_retries() -> RetryConfig {
     RetryConfig { max_retries: 0, ..RetryConfig::default() }
 }
 
-fn unusable(error: object_store::Error) -> Error {
-    let cause = explain(error);
+fn settings_error(error: object_store::Error) -> Error {
+    let cause = to_error(error);
     match std::error::Error::source(&cause) {
         // The source is `object_store`'s message about the setting.
-        Some(why) => Error::config(format!("the settings for this store cannot be used: {why}")),
+        Some(reason) => {
+            Error::config(format!("the settings for this store cannot be used: {reason}"))
+        }
         None => cause,
     }
 }
@@ -358,11 +372,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_loses_its_line_end_and_may_have_no_other_control_character() {
-        assert_eq!(printable("TOKEN", trimmed(" SEK\r\n").unwrap()).unwrap(), "SEK");
+    fn secret_is_trimmed_and_control_characters_rejected() {
+        assert_eq!(check_printable("TOKEN", trimmed(" SEK\r\n").unwrap()).unwrap(), "SEK");
         assert_eq!(trimmed("\n"), None);
         for value in ["SEK\nRET", "SEK\u{1b}", "SEK\u{7f}"] {
-            let error = printable("TOKEN", trimmed(value).unwrap()).unwrap_err().to_string();
+            let error = check_printable("TOKEN", trimmed(value).unwrap()).unwrap_err().to_string();
             assert!(error.contains("TOKEN") && !error.contains("SEK"), "{error}");
         }
     }

@@ -15,19 +15,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// A little less than the connect timeout, so that the error names the renewal.
-const LONGEST_RENEWAL: Duration = Duration::from_secs(8);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a renewal delays requests if the last credentials were valid within [`MAX_FRESH_AGE`].
-const SHORT_DELAY: Duration = Duration::from_millis(300);
+const MAX_FRESH_DELAY: Duration = Duration::from_millis(300);
 
 /// How long a renewal delays requests otherwise, when the credentials may have expired.
-const LONG_DELAY: Duration = Duration::from_secs(4);
+const MAX_STALE_DELAY: Duration = Duration::from_secs(4);
 
-const RECENT: Duration = Duration::from_secs(60);
+const MAX_FRESH_AGE: Duration = Duration::from_secs(60);
 
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) type Source<T> = Arc<dyn CredentialProvider<Credential = T>>;
+pub(super) type SharedProvider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 
 /// The error of a failed or late renewal, which explains why the credentials may have expired.
 #[derive(Clone, Debug, Default)]
@@ -44,19 +44,19 @@ impl RenewalFailure {
 }
 
 /// The credentials of one client.
-pub(super) struct Renewing<T>(Arc<Renewals<T>>);
+pub(super) struct RenewingProvider<T>(Arc<Renewer<T>>);
 
-struct Renewals<T> {
+struct Renewer<T> {
     world: World,
     /// True if the thread of `world` serves only these renewals.
-    owns_world: bool,
+    owns_runtime: bool,
     failure: RenewalFailure,
     state: Mutex<RenewalState<T>>,
 }
 
 struct RenewalState<T> {
     /// In the order in which they are tried. Only the first one that works is kept.
-    sources: Vec<Source<T>>,
+    sources: Vec<SharedProvider<T>>,
     /// The last credentials, and when their source last returned them.
     last: Option<(Arc<T>, Instant)>,
     /// When the last renewal started. The channel closes when it finishes.
@@ -64,80 +64,86 @@ struct RenewalState<T> {
     failed_at: Option<Instant>,
 }
 
-impl<T: Send + Sync + 'static> Renewing<T> {
-    pub(super) fn beside(source: Source<T>, failure: RenewalFailure, world: &World) -> Source<T> {
-        Renewing::start(vec![source], failure, world.clone(), false)
+impl<T: Send + Sync + 'static> RenewingProvider<T> {
+    pub(super) fn on_runtime(
+        source: SharedProvider<T>,
+        failure: RenewalFailure,
+        world: &World,
+    ) -> SharedProvider<T> {
+        RenewingProvider::start(vec![source], failure, world.clone(), false)
     }
 
     /// For sources that block while they run a program. Fails if no thread can be started.
-    pub(super) fn apart(
-        sources: Vec<Source<T>>,
+    pub(super) fn on_own_thread(
+        sources: Vec<SharedProvider<T>>,
         failure: RenewalFailure,
-    ) -> Result<Source<T>, Error> {
+    ) -> Result<SharedProvider<T>, Error> {
         let world = World::with_thread("leasehold-login")
             .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
-        Ok(Renewing::start(sources, failure, world, true))
+        Ok(RenewingProvider::start(sources, failure, world, true))
     }
 
     fn start(
-        sources: Vec<Source<T>>,
+        sources: Vec<SharedProvider<T>>,
         failure: RenewalFailure,
         world: World,
-        owns_world: bool,
-    ) -> Source<T> {
+        owns_runtime: bool,
+    ) -> SharedProvider<T> {
         let state =
             Mutex::new(RenewalState { sources, last: None, running: None, failed_at: None });
-        Arc::new(Renewing(Arc::new(Renewals { world, owns_world, failure, state })))
+        Arc::new(RenewingProvider(Arc::new(Renewer { world, owns_runtime, failure, state })))
     }
 }
 
-impl<T> Drop for Renewing<T> {
+impl<T> Drop for RenewingProvider<T> {
     fn drop(&mut self) {
-        if self.0.owns_world {
+        if self.0.owns_runtime {
             self.0.world.stop();
         }
     }
 }
 
-impl<T: Send + Sync + 'static> Renewals<T> {
+impl<T: Send + Sync + 'static> Renewer<T> {
     async fn current(self: &Arc<Self>) -> Result<Arc<T>, Error> {
-        if let Some((until, mut running)) = self.renewal()
-            && self.world.until(until, running.changed()).await.is_none()
+        if let Some((deadline, mut running)) = self.ensure_renewal()
+            && self.world.until(deadline, running.changed()).await.is_none()
             && self.failure.get().is_none()
         {
-            self.failure.set(Some(late()));
+            self.failure.set(Some(timeout_error()));
         }
         let last = self.state.locked().last.as_ref().map(|(last, _)| Arc::clone(last));
-        last.ok_or_else(|| self.failure.get().unwrap_or_else(late))
+        last.ok_or_else(|| self.failure.get().unwrap_or_else(timeout_error))
     }
 
     /// Starts a renewal unless one is running. Returns the deadline until which requests wait for
     /// it, or `None` shortly after a failure.
-    fn renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
+    fn ensure_renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
         let (now, mut state) = (self.world.now(), self.state.locked());
-        if state.failed_at.is_some_and(|at| now.since(at) < PAUSE) {
+        if state.failed_at.is_some_and(|at| now.since(at) < RETRY_DELAY) {
             return None;
         }
         if state.running.as_ref().is_none_or(|(_, running)| running.has_changed().is_err()) {
-            let ((is_running, running), renewals) = (watch::channel(()), Arc::clone(self));
+            let ((running_guard, running), renewer) = (watch::channel(()), Arc::clone(self));
             state.running = Some((now, running));
             self.world.spawn(async move {
-                renewals.renew().await;
-                drop(is_running);
+                renewer.renew().await;
+                drop(running_guard);
             });
         }
         let delay = match &state.last {
-            None => LONGEST_RENEWAL,
-            Some((_, at)) if now.since(*at) < RECENT || state.failed_at.is_some() => SHORT_DELAY,
-            Some(_) => LONG_DELAY,
+            None => RENEWAL_TIMEOUT,
+            Some((_, at)) if now.since(*at) < MAX_FRESH_AGE || state.failed_at.is_some() => {
+                MAX_FRESH_DELAY
+            }
+            Some(_) => MAX_STALE_DELAY,
         };
-        state.running.clone().map(|(begun, running)| (begun + delay, running))
+        state.running.clone().map(|(started, running)| (started + delay, running))
     }
 
     async fn renew(&self) {
         let (sources, mut first_error) = (self.state.locked().sources.clone(), None);
         for source in sources {
-            let renewed = World::within(LONGEST_RENEWAL, source.get_credential()).await;
+            let renewed = World::within(RENEWAL_TIMEOUT, source.get_credential()).await;
             let error = match renewed {
                 Some(Ok(credentials)) => {
                     let mut state = self.state.locked();
@@ -145,8 +151,8 @@ impl<T: Send + Sync + 'static> Renewals<T> {
                     (state.sources, state.failed_at) = (vec![source], None);
                     return self.failure.set(None);
                 }
-                Some(Err(error)) => explain(&error, self.state.locked().last.is_some()),
-                None => late(),
+                Some(Err(error)) => to_error(&error, self.state.locked().last.is_some()),
+                None => timeout_error(),
             };
             first_error.get_or_insert(error);
         }
@@ -155,7 +161,7 @@ impl<T: Send + Sync + 'static> Renewals<T> {
     }
 }
 
-fn late() -> Error {
+fn timeout_error() -> Error {
     Error::unavailable(
         "no credentials for the store: the service that issues them is not responding",
     )
@@ -163,16 +169,16 @@ fn late() -> Error {
 
 /// An error that is not from a request comes from a file or a program. It counts as transient if
 /// that source has worked before.
-fn explain(error: &object_store::Error, has_worked: bool) -> Error {
-    if let Some(own) = dial::causes(error).find_map(|cause| cause.downcast_ref::<Error>()) {
-        return own.clone();
+fn to_error(error: &object_store::Error, has_worked: bool) -> Error {
+    if let Some(inner) = dial::causes(error).find_map(|cause| cause.downcast_ref::<Error>()) {
+        return inner.clone();
     }
-    let why =
+    let message =
         format!("no credentials for the store: {}", dial::root_cause(error).to_string().trim());
-    if has_worked { Error::unavailable(why) } else { Error::permission(why) }
+    if has_worked { Error::unavailable(message) } else { Error::permission(message) }
 }
 
-impl<T: Send + Sync + 'static> CredentialProvider for Renewing<T> {
+impl<T: Send + Sync + 'static> CredentialProvider for RenewingProvider<T> {
     type Credential = T;
 
     fn get_credential<'a, 'b>(
@@ -182,12 +188,12 @@ impl<T: Send + Sync + 'static> CredentialProvider for Renewing<T> {
         'a: 'b,
         Self: 'b,
     {
-        let failed = |error| object_store::Error::Generic { store: "", source: Box::new(error) };
-        Box::pin(async move { self.0.current().await.map_err(failed) })
+        let wrap = |error| object_store::Error::Generic { store: "", source: Box::new(error) };
+        Box::pin(async move { self.0.current().await.map_err(wrap) })
     }
 }
 
-impl<T> fmt::Debug for Renewing<T> {
+impl<T> fmt::Debug for RenewingProvider<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RenewingProvider").finish_non_exhaustive()
     }

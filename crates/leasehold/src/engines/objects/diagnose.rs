@@ -10,29 +10,30 @@ use crate::world::World;
 use std::time::Duration;
 
 /// A larger skew gets a warning. S3 rejects requests from a host whose clock is 15 minutes off.
-const WORRYING: Duration = Duration::from_secs(60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// Checks the bucket at `url`.
 ///
 /// # Errors
 /// Fails if the store is unreachable, rejects this user, or has no conditional writes.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    let failed = |error: Error| error.on(Objects::NAME);
-    let bucket = Bucket::new(url, world).map_err(failed)?;
-    let etags = bucket.probe(world).run().await.map_err(failed)?;
-    let stamp = super::clock::read(&bucket, etags).await.map_err(failed)?;
-    let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, stamp);
+    let tag_error = |error: Error| error.on(Objects::NAME);
+    let bucket = Bucket::new(url, world).map_err(tag_error)?;
+    let etags = bucket.probe(world).run().await.map_err(tag_error)?;
+    let store_time = super::clock::read(&bucket, etags).await.map_err(tag_error)?;
+    let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, store_time);
     let conditions = Finding::ok(
         "objects.conditions",
         "two processes cannot both take a lock",
         "the store refuses to replace an object that has changed",
     );
-    let differ = Duration::from_micros(bucket.http.server_micros().abs_diff(world.wall_micros()));
-    let seen = format!("this host's clock and the store's differ by about {} s", differ.as_secs());
-    let clock = if differ < WORRYING {
-        Finding::ok("objects.clock", "the clock of this host is right", seen)
+    let skew = Duration::from_micros(bucket.http.server_micros().abs_diff(world.wall_micros()));
+    let observed =
+        format!("this host's clock and the store's differ by about {} s", skew.as_secs());
+    let clock = if skew < MAX_CLOCK_SKEW {
+        Finding::ok("objects.clock", "the clock of this host is right", observed)
     } else {
-        Finding::warning("objects.clock", "the clock of this host is wrong", seen)
+        Finding::warning("objects.clock", "the clock of this host is wrong", observed)
             .means("Locks do not depend on it, but a store rejects requests if it is far off.")
             .remedy("timedatectl set-ntp true")
     };

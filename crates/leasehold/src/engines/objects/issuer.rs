@@ -1,6 +1,6 @@
 //! Sends the requests for credentials: to STS, an OAuth endpoint or the host's metadata service.
 
-use super::transport::between;
+use super::transport::xml_text;
 use crate::error::Error;
 use crate::net::http::{self, Http};
 use object_store::ClientOptions;
@@ -15,21 +15,21 @@ use std::sync::Arc;
 /// Sends requests to the service that issues credentials. Its clock and its rate limit are not
 /// those of the store.
 #[derive(Clone, Debug)]
-pub(super) struct Issuer {
+pub(super) struct IssuerClient {
     pub(super) http: Arc<Http>,
     /// Replaces the `Authorization` header; an empty value removes it.
     pub(super) authorization: Option<HeaderValue>,
     /// True if the host's metadata service must not be contacted.
-    pub(super) avoids_metadata: bool,
+    pub(super) skip_metadata: bool,
 }
 
-impl HttpConnector for Issuer {
+impl HttpConnector for IssuerClient {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
-impl HttpService for Issuer {
+impl HttpService for IssuerClient {
     fn call<'a, 'b>(
         &'a self,
         request: HttpRequest,
@@ -38,18 +38,18 @@ impl HttpService for Issuer {
         'a: 'b,
         Self: 'b,
     {
-        let failed = |error| HttpError::new(HttpErrorKind::Unknown, error);
-        Box::pin(async move { self.answer(request).await.map_err(failed) })
+        let wrap = |error| HttpError::new(HttpErrorKind::Unknown, error);
+        Box::pin(async move { self.send(request).await.map_err(wrap) })
     }
 }
 
-impl Issuer {
-    async fn answer(&self, mut request: HttpRequest) -> Result<HttpResponse, Error> {
-        let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+impl IssuerClient {
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Error> {
+        let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let paths = ["/latest/", "/computeMetadata/", "/metadata/identity/"];
         let is_metadata = paths.iter().any(|path| request.uri().path().contains(path));
-        if is_metadata && self.avoids_metadata {
-            return Err(without_credentials(false));
+        if is_metadata && self.skip_metadata {
+            return Err(no_credentials(false));
         }
         match &self.authorization {
             Some(token) if token.is_empty() => request.headers_mut().remove(AUTHORIZATION),
@@ -58,12 +58,12 @@ impl Issuer {
         };
         let response = match self.http.pool().call(request).await {
             Ok(response) => response,
-            Err(_) if is_metadata => return Err(without_credentials(self.http.has_responded())),
+            Err(_) if is_metadata => return Err(no_credentials(self.http.has_responded())),
             Err(error) => {
-                let error = self.http.request_error(&place, &*error);
+                let error = self.http.request_error(&host, &*error);
                 return Err(Error::new(
                     error.kind(),
-                    format!("no credentials from {place}: {error:?}"),
+                    format!("no credentials from {host}: {error:?}"),
                 ));
             }
         };
@@ -73,16 +73,16 @@ impl Issuer {
         }
         let body = response.into_body().bytes().await.unwrap_or_default();
         let body = String::from_utf8_lossy(&body);
-        if is_metadata && !may_pass(status, &body) {
-            return Err(without_credentials(self.http.has_responded()));
+        if is_metadata && !is_transient(status, &body) {
+            return Err(no_credentials(self.http.has_responded()));
         }
-        Err(refusal(&place, status, &body))
+        Err(status_error(&host, status, &body))
     }
 }
 
 /// The error for a host that provides no credentials. It is transient if the host did before.
-fn without_credentials(had: bool) -> Error {
-    if had {
+fn no_credentials(had_credentials: bool) -> Error {
+    if had_credentials {
         return Error::unavailable("this host does not renew the credentials for the store");
     }
     Error::permission(
@@ -91,7 +91,7 @@ fn without_credentials(had: bool) -> Error {
 }
 
 /// True if a retry may succeed. STS sends the listed codes with status 400.
-fn may_pass(status: StatusCode, body: &str) -> bool {
+fn is_transient(status: StatusCode, body: &str) -> bool {
     let codes =
         ["Throttl", "RequestLimitExceeded", "IDPCommunicationError", "temporarily_unavailable"];
     http::is_throttled(status)
@@ -100,18 +100,18 @@ fn may_pass(status: StatusCode, body: &str) -> bool {
         || codes.iter().any(|code| body.contains(code))
 }
 
-fn refusal(place: &str, status: StatusCode, body: &str) -> Error {
+fn status_error(host: &str, status: StatusCode, body: &str) -> Error {
     let json: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-    let code = between(body, "Code").or(json["error"].as_str()).or(json["code"].as_str());
+    let code = xml_text(body, "Code").or(json["error"].as_str()).or(json["code"].as_str());
     let text = ["error_description", "message"].iter().find_map(|name| json[name].as_str());
-    let text = between(body, "Message").or(text).and_then(|text| text.lines().next());
-    let why: Vec<&str> = [code.or(Some(status.as_str())), text].into_iter().flatten().collect();
-    let event = format!("no credentials from {place} ({})", why.join(": "));
-    if may_pass(status, body) {
-        return Error::unavailable(event);
+    let text = xml_text(body, "Message").or(text).and_then(|text| text.lines().next());
+    let details: Vec<&str> = [code.or(Some(status.as_str())), text].into_iter().flatten().collect();
+    let message = format!("no credentials from {host} ({})", details.join(": "));
+    if is_transient(status, body) {
+        return Error::unavailable(message);
     }
     Error::permission(format!(
-        "{event}: check the role, its trust policy and the token, or log in again"
+        "{message}: check the role, its trust policy and the token, or log in again"
     ))
 }
 
@@ -121,15 +121,15 @@ mod tests {
     use crate::error::ErrorKind;
 
     #[test]
-    fn a_host_that_gave_credentials_before_is_asked_again() {
-        assert_eq!(without_credentials(false).kind(), ErrorKind::Permission);
-        assert_eq!(without_credentials(true).kind(), ErrorKind::Unavailable);
+    fn failure_is_transient_if_host_gave_credentials_before() {
+        assert_eq!(no_credentials(false).kind(), ErrorKind::Permission);
+        assert_eq!(no_credentials(true).kind(), ErrorKind::Unavailable);
     }
 
     #[test]
-    fn the_refusal_of_an_oauth_endpoint_is_quoted() {
+    fn error_quotes_oauth_error_response() {
         let body = r#"{"error":"invalid_client","error_description":"Wrong secret.\r\nTrace"}"#;
-        let error = refusal("login", StatusCode::UNAUTHORIZED, body);
+        let error = status_error("login", StatusCode::UNAUTHORIZED, body);
         assert_eq!(error.kind(), ErrorKind::Permission);
         assert!(error.to_string().contains("login (invalid_client: Wrong secret.)"), "{error}");
     }

@@ -42,7 +42,7 @@ use probe::{EtagForm, Probe, version_of};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use transport::explain;
+use transport::to_error;
 
 /// Connects to the bucket at `url`: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or
 /// `az://CONTAINER/PREFIX?account=NAME`, with `?endpoint=URL` for another server.
@@ -54,19 +54,19 @@ use transport::explain;
 /// # Cancel safety
 /// If the future is dropped, its requests stop within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let failed = |error: Error| error.on(Objects::NAME);
-    let bucket = Bucket::new(url, &context.world).map_err(failed)?;
+    let tag_error = |error: Error| error.on(Objects::NAME);
+    let bucket = Bucket::new(url, &context.world).map_err(tag_error)?;
     let probe = bucket.probe(&context.world);
     let (http, read_only) = (Arc::clone(&bucket.http), context.events.is_read_only());
     let etags = http::open(&context.world, move || http.has_responded(), async move {
-        if read_only { probe.check_access().await } else { probe.result().await }
+        if read_only { probe.check_access().await } else { probe.load_or_run().await }
     })
     .await;
     let etags = etags.map_err(|error| match error.kind() {
         ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
         _ => error,
     });
-    let (etags, world) = (etags.map_err(failed)?, context.world.clone());
+    let (etags, world) = (etags.map_err(tag_error)?, context.world.clone());
     let (leases, clock, versions) = Default::default();
     let objects = Objects { bucket, etags, read_only, world, leases, clock, versions };
     let claims = Claims::new(context.events.clone());
@@ -76,7 +76,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 /// Returns the bucket, folder and endpoint of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
-    let (address, _) = config::read(url)?;
+    let (address, _) = config::parse_url(url)?;
     let server = address.endpoint.map(|server| format!(" at {server}")).unwrap_or_default();
     Ok(format!("{}/{}{server}", address.bucket, address.folder))
 }
@@ -88,12 +88,12 @@ struct Objects {
     world: World,
     leases: LeaseTracker,
     clock: StoreClock,
-    versions: Mutex<HashMap<ResourceName, Version>>,
+    versions: Mutex<HashMap<ResourceName, CachedVersion>>,
 }
 
 /// The version of an object that this client last read or wrote.
 #[derive(Clone, Debug)]
-struct Version {
+struct CachedVersion {
     /// The write number in its first line.
     write: u64,
     /// The ETag or generation for the next conditional write.
@@ -102,18 +102,18 @@ struct Version {
 }
 
 /// A cache miss costs one more request.
-const MOST_VERSIONS: usize = 10_000;
+const MAX_CACHED_VERSIONS: usize = 10_000;
 
-const PAGE: usize = 64;
+const PAGE_SIZE: usize = 64;
 
-const TOKENS: u64 = Tokens::PER_WRITE as u64;
+const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
-const HEAD: usize = 34;
+const HEADER_LEN: usize = 34;
 
 /// Returns an object's write number, lock name and record.
-fn content(text: &str) -> Option<(u64, &str, &str)> {
-    let (head, rest) = text.split_at_checked(HEAD)?;
-    let write = u64::from_str_radix(head.strip_suffix('\n')?.split_once(' ')?.0, 16).ok()?;
+fn parse_content(text: &str) -> Option<(u64, &str, &str)> {
+    let (header, rest) = text.split_at_checked(HEADER_LEN)?;
+    let write = u64::from_str_radix(header.strip_suffix('\n')?.split_once(' ')?.0, 16).ok()?;
     let (name, record) = if rest.is_empty() { ("", "") } else { rest.split_once('\n')? };
     Some((write, name, record))
 }
@@ -129,13 +129,13 @@ impl Objects {
         self.bucket.folder.clone().join(encode_name(name))
     }
 
-    fn known(&self, name: &ResourceName) -> Option<Version> {
+    fn cached_version(&self, name: &ResourceName) -> Option<CachedVersion> {
         self.versions.locked().get(name).cloned()
     }
 
-    fn remember(&self, name: &ResourceName, version: Version) {
+    fn cache_version(&self, name: &ResourceName, version: CachedVersion) {
         let mut versions = self.versions.locked();
-        if versions.len() >= MOST_VERSIONS {
+        if versions.len() >= MAX_CACHED_VERSIONS {
             versions.clear();
         }
         versions.insert(name.clone(), version);
@@ -143,37 +143,37 @@ impl Objects {
 
     /// Replaces the cached version of the object, or creates it. Returns `None` on a conflict.
     async fn put(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
-        let known = self.known(name);
+        let cached = self.cached_version(name);
         // If an object is deleted by hand, the clock keeps the tokens increasing.
-        let next = known
+        let next = cached
             .as_ref()
-            .map_or(0, |known| known.write + TOKENS)
+            .map_or(0, |cached| cached.write + TOKENS_PER_WRITE)
             .max(self.bucket.http.server_micros());
         let mut content = format!("{next:016x} {:016x}\n", self.world.random());
         if !text.is_empty() {
             content += &format!("{name}\n{text}");
         }
-        let mode = known.map_or(PutMode::Create, |known| self.etags.replacing(known.tag));
+        let mode = cached.map_or(PutMode::Create, |cached| self.etags.update_mode(cached.tag));
         let path = self.path(name.as_str());
         match self.bucket.store.put_opts(&path, content.into(), mode.into()).await {
             Ok(put) => {
                 let (tag, is_free) = (put.into(), text.is_empty());
-                self.remember(name, Version { write: next, tag, is_free });
+                self.cache_version(name, CachedVersion { write: next, tag, is_free });
                 Ok(Some(next))
             }
             // S3 reports `AlreadyExists` for concurrent writes, even if it executes neither.
             Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(None),
-            Err(error) => Err(explain(error)),
+            Err(error) => Err(to_error(error)),
         }
     }
 
     /// Reads a listed object. Returns `None` if it has been deleted since, or is not a lock.
-    async fn listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
-        let found = match self.bucket.store.get_opts(path, GetOptions::default()).await {
+    async fn load_listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
+        let result = match self.bucket.store.get_opts(path, GetOptions::default()).await {
             Err(StoreError::NotFound { .. }) => return Ok(None),
-            found => found.map_err(explain)?,
+            result => result.map_err(to_error)?,
         };
-        let object = match read(found).await {
+        let object = match read_object(result).await {
             Err(error) if error.kind() == ErrorKind::Config => return Ok(None),
             object => object?,
         };
@@ -181,26 +181,26 @@ impl Objects {
         let name = ResourceName::new(&object.name).ok();
         let name = name.filter(|name| self.path(name.as_str()) == *path);
         let Some(name) = name else { return Ok(None) };
-        Ok(Some((name.as_str().to_owned(), self.stored(&name, object).await)))
+        Ok(Some((name.as_str().to_owned(), self.to_stored(&name, object).await)))
     }
 
     /// Converts an object to the lock's current state.
-    async fn stored(&self, name: &ResourceName, object: Object) -> Stored {
-        let Object { write, record: text, tag, written, .. } = object;
-        self.remember(name, Version { write, tag, is_free: text.is_empty() });
+    async fn to_stored(&self, name: &ResourceName, object: Object) -> Stored {
+        let Object { write, record: text, tag, written_at, .. } = object;
+        self.cache_version(name, CachedVersion { write, tag, is_free: text.is_empty() });
         let now = leases::now(&self.world);
         let (version, token_base) = (write, write);
-        let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
-        let times = self.clock.times(&self.bucket.http, written);
-        let stored = self.leases.measure_with_clock(name, found.clone(), times);
+        let raw = Stored { version, token_base, time_base: now, now, text, blocker: None };
+        let times = self.clock.times(&self.bucket.http, written_at);
+        let stored = self.leases.measure_with_clock(name, raw.clone(), times);
         // Reading the store's clock takes a write.
         if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
         self.clock.refresh(&self.bucket.http, clock::read(&self.bucket, self.etags)).await;
         let now = leases::now(&self.world);
-        let found = Stored { time_base: now, now, ..found };
-        self.leases.measure_with_clock(name, found, self.clock.times(&self.bucket.http, written))
+        let raw = Stored { time_base: now, now, ..raw };
+        self.leases.measure_with_clock(name, raw, self.clock.times(&self.bucket.http, written_at))
     }
 }
 
@@ -211,18 +211,19 @@ struct Object {
     record: String,
     tag: UpdateVersion,
     /// When it was written, by the store's clock.
-    written: Option<Instant>,
+    written_at: Option<Instant>,
 }
 
-async fn read(found: GetResult) -> Result<Object, Error> {
-    let (location, tag) = (found.meta.location.clone(), version_of(&found));
-    let written = http::from_unix_secs(found.meta.last_modified.timestamp());
-    let bytes = found.bytes().await.map_err(explain)?;
-    let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(content) else {
+async fn read_object(result: GetResult) -> Result<Object, Error> {
+    let (location, tag) = (result.meta.location.clone(), version_of(&result));
+    let written_at = http::from_unix_secs(result.meta.last_modified.timestamp());
+    let bytes = result.bytes().await.map_err(to_error)?;
+    let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(parse_content)
+    else {
         return Err(Error::config(format!("the object {location} is not a lock: delete it")));
     };
     let (name, record) = (name.to_owned(), record.to_owned());
-    Ok(Object { write, name, record, tag, written })
+    Ok(Object { write, name, record, tag, written_at })
 }
 
 impl RecordStore for Objects {
@@ -254,7 +255,8 @@ impl RecordStore for Objects {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
-        let mut is_free = !text.is_empty() && self.known(name).is_some_and(|known| known.is_free);
+        let mut is_free =
+            !text.is_empty() && self.cached_version(name).is_some_and(|cached| cached.is_free);
         loop {
             if !is_free {
                 let stored = self.load(name).await?;
@@ -264,9 +266,9 @@ impl RecordStore for Objects {
             }
             // An empty text is written too: a claim request without a response may still be in
             // flight, and its condition names the version that this write replaces.
-            let sent = leases::now(&self.world);
+            let sent_at = leases::now(&self.world);
             if let Some(write) = self.put(name, text).await? {
-                self.leases.on_write(name, text, (write, sent));
+                self.leases.on_write(name, text, (write, sent_at));
                 return Ok(Write::Done(write));
             }
             is_free = false;
@@ -274,11 +276,11 @@ impl RecordStore for Objects {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (sent, text) = (leases::now(&self.world), self.leases.add_stamps(name, change.text));
-        if self.known(name).is_some_and(|known| known.write == change.version)
+        let (sent_at, text) = (leases::now(&self.world), self.leases.add_stamps(name, change.text));
+        if self.cached_version(name).is_some_and(|cached| cached.write == change.version)
             && let Some(write) = self.put(name, &text).await?
         {
-            self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent)));
+            self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent_at)));
             return Ok(Write::Done(write));
         }
         self.load(name).await.map(Write::Conflict)
@@ -287,37 +289,39 @@ impl RecordStore for Objects {
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let path = self.path(name.as_str());
         let object = match self.bucket.store.get_opts(&path, GetOptions::default()).await {
-            Ok(found) => read(found).await?,
+            Ok(result) => read_object(result).await?,
             Err(StoreError::NotFound { .. }) => {
                 self.versions.locked().remove(name);
                 self.leases.forget(name);
                 return Ok(Stored::absent());
             }
-            Err(error) => return Err(explain(error)),
+            Err(error) => return Err(to_error(error)),
         };
         if !object.name.is_empty() && object.name != name.as_str() {
             let other = object.name;
-            let why = format!("the lock {other:?} maps to the same object: use another name");
-            return Err(Error::config(why));
+            let message = format!("the lock {other:?} maps to the same object: use another name");
+            return Err(Error::config(message));
         }
-        Ok(self.stored(name, object).await)
+        Ok(self.to_stored(name, object).await)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let Bucket { store, folder, .. } = &self.bucket;
-        let mut last = if after.is_empty() { folder.clone() } else { self.path(after) };
+        let mut cursor = if after.is_empty() { folder.clone() } else { self.path(after) };
         loop {
             let is_used = |meta: &ObjectMeta| {
                 let is_lock = meta.location.filename().is_some_and(|name| !name.starts_with('.'));
                 // A subfolder may hold the locks of another prefix.
-                let is_here = meta.location.parent().as_ref() == Some(folder);
-                ready(is_lock && is_here && meta.size > HEAD as u64)
+                let is_in_folder = meta.location.parent().as_ref() == Some(folder);
+                ready(is_lock && is_in_folder && meta.size > HEADER_LEN as u64)
             };
-            let found = store.list_with_offset(Some(folder), &last).try_filter(is_used);
-            let page: Vec<ObjectMeta> = found.take(PAGE).try_collect().await.map_err(explain)?;
-            let Some(end) = page.last() else { return Ok(Vec::new()) };
-            last = end.location.clone();
-            let objects = try_join_all(page.iter().map(|meta| self.listed(&meta.location))).await?;
+            let listing = store.list_with_offset(Some(folder), &cursor).try_filter(is_used);
+            let page: Vec<ObjectMeta> =
+                listing.take(PAGE_SIZE).try_collect().await.map_err(to_error)?;
+            let Some(last) = page.last() else { return Ok(Vec::new()) };
+            cursor = last.location.clone();
+            let objects =
+                try_join_all(page.iter().map(|meta| self.load_listed(&meta.location))).await?;
             let records: Vec<_> = objects.into_iter().flatten().collect();
             if !records.is_empty() {
                 return Ok(records);
@@ -328,7 +332,7 @@ impl RecordStore for Objects {
     /// Not every service has a conditional delete, so this store has no sweeps.
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
         for (name, _) in records {
-            self.bucket.store.delete(&self.path(name)).await.map_err(explain)?;
+            self.bucket.store.delete(&self.path(name)).await.map_err(to_error)?;
         }
         Ok(())
     }
@@ -345,13 +349,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_has_a_number_and_the_record_of_a_named_lock() {
-        let head = "00000000000000ff 0123456789abcdef\n";
-        assert_eq!(head.len(), HEAD);
-        assert_eq!(content(head), Some((255, "", "")));
-        assert_eq!(content(&format!("{head}a b\n1 x\ny\n")), Some((255, "a b", "1 x\ny\n")));
-        for other in ["", "{}", &"x".repeat(99), &"锁".repeat(30)] {
-            assert_eq!(content(other), None);
+    fn object_parses_into_write_number_name_and_record() {
+        let header = "00000000000000ff 0123456789abcdef\n";
+        assert_eq!(header.len(), HEADER_LEN);
+        assert_eq!(parse_content(header), Some((255, "", "")));
+        assert_eq!(
+            parse_content(&format!("{header}a b\n1 x\ny\n")),
+            Some((255, "a b", "1 x\ny\n"))
+        );
+        for invalid in ["", "{}", &"x".repeat(99), &"锁".repeat(30)] {
+            assert_eq!(parse_content(invalid), None);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The first client of a prefix runs the probe and stores the result in a marker object. Other
 //! clients may probe at the same time, and a store may allow only one write per second and object.
 
-use super::transport::{explain, without_conditions};
+use super::transport::{no_conditional_writes, to_error};
 use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use futures_util::future::select;
@@ -29,7 +29,7 @@ impl EtagForm {
     const ALL: [EtagForm; 2] = [EtagForm::Verbatim, EtagForm::Unquoted];
 
     /// Returns the mode of a write that replaces only this version.
-    pub(super) fn replacing(self, mut version: UpdateVersion) -> PutMode {
+    pub(super) fn update_mode(self, mut version: UpdateVersion) -> PutMode {
         if self == EtagForm::Unquoted {
             version.e_tag = version.e_tag.map(|tag| tag.trim_matches('"').to_owned());
         }
@@ -37,7 +37,7 @@ impl EtagForm {
     }
 
     /// Earlier versions only check whether the marker exists.
-    fn marker(self) -> &'static str {
+    fn marker_content(self) -> &'static str {
         match self {
             EtagForm::Verbatim => "This store has conditional writes.\nIf-Match: verbatim\n",
             EtagForm::Unquoted => "This store has conditional writes.\nIf-Match: unquoted\n",
@@ -45,16 +45,16 @@ impl EtagForm {
     }
 }
 
-pub(super) fn version_of(found: &GetResult) -> UpdateVersion {
-    UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() }
+pub(super) fn version_of(object: &GetResult) -> UpdateVersion {
+    UpdateVersion { e_tag: object.meta.e_tag.clone(), version: object.meta.version.clone() }
 }
 
 /// No lock has this name.
-const MARKER: &str = ".checked";
+const MARKER_OBJECT: &str = ".checked";
 
-const TRIAL: &str = ".trial";
+const TRIAL_OBJECT: &str = ".trial";
 
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 pub(super) struct Probe {
     pub(super) store: Arc<dyn ObjectStore>,
@@ -64,13 +64,12 @@ pub(super) struct Probe {
 
 impl Probe {
     /// Returns the stored result, or runs the probe if there is none. Fails like [`Probe::run`].
-    pub(super) async fn result(&self) -> Result<EtagForm, Error> {
-        let marker = self.read(MARKER).await?;
-        if let Some(form) = marker.as_ref().and_then(form_in) {
+    pub(super) async fn load_or_run(&self) -> Result<EtagForm, Error> {
+        let marker = self.read(MARKER_OBJECT).await?;
+        if let Some(form) = marker.as_ref().and_then(parse_marker) {
             return Ok(form);
         }
-        let probed =
-            select(pin!(self.run()), pin!(self.result_of_another_client())).await.factor_first().0;
+        let probed = select(pin!(self.run()), pin!(self.wait_for_marker())).await.factor_first().0;
         match probed {
             // An earlier version wrote the marker, and this user may only read.
             Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
@@ -82,14 +81,16 @@ impl Probe {
 
     /// Tests only that the folder can be read, for a client that never writes and needs no ETag.
     pub(super) async fn check_access(&self) -> Result<EtagForm, Error> {
-        self.read(MARKER).await.map(|_| EtagForm::Verbatim)
+        self.read(MARKER_OBJECT).await.map(|_| EtagForm::Verbatim)
     }
 
-    async fn result_of_another_client(&self) -> Result<EtagForm, Error> {
+    async fn wait_for_marker(&self) -> Result<EtagForm, Error> {
         loop {
             self.world.sleep(Duration::from_millis(500)).await;
             // Errors are ignored here: this client's own probe gets and reports them too.
-            if let Some(form) = self.read(MARKER).await.ok().flatten().as_ref().and_then(form_in) {
+            if let Some(form) =
+                self.read(MARKER_OBJECT).await.ok().flatten().as_ref().and_then(parse_marker)
+            {
                 return Ok(form);
             }
         }
@@ -101,12 +102,12 @@ impl Probe {
     /// `Unsupported` if the test fails, or the error of a request.
     pub(super) async fn run(&self) -> Result<EtagForm, Error> {
         if self.accepts(PutMode::Create).await? && self.accepts(PutMode::Create).await? {
-            return Err(without_conditions());
+            return Err(no_conditional_writes());
         }
         for form in EtagForm::ALL {
             let wrong = UpdateVersion { e_tag: Some("\"0\"".into()), version: Some("1".into()) };
-            if self.accepts(form.replacing(wrong)).await? {
-                return Err(without_conditions());
+            if self.accepts(form.update_mode(wrong)).await? {
+                return Err(no_conditional_writes());
             }
             if self.accepts_current_version(form).await? {
                 // If this fails, the next client runs the probe again.
@@ -122,20 +123,20 @@ impl Probe {
     /// False if the store keeps rejecting writes to an object that no other client has changed. A
     /// single rejection proves nothing: S3 may reject both of two concurrent writes.
     async fn accepts_current_version(&self, form: EtagForm) -> Result<bool, Error> {
-        let version = async || match self.read(TRIAL).await? {
+        let version = async || match self.read(TRIAL_OBJECT).await? {
             Some((version, _)) => Ok(version),
             None => {
                 Err(Error::unavailable("the server does not find an object that it has stored"))
             }
         };
-        let (mut current, mut refusals) = (version().await?, 0);
-        while refusals < ATTEMPTS {
-            if self.accepts(form.replacing(current.clone())).await? {
+        let (mut current, mut rejections) = (version().await?, 0);
+        while rejections < MAX_ATTEMPTS {
+            if self.accepts(form.update_mode(current.clone())).await? {
                 return Ok(true);
             }
-            self.pause(Duration::from_millis(100)).await;
-            let before = std::mem::replace(&mut current, version().await?);
-            refusals = if current == before { refusals + 1 } else { 0 };
+            self.sleep_jittered(Duration::from_millis(100)).await;
+            let previous = std::mem::replace(&mut current, version().await?);
+            rejections = if current == previous { rejections + 1 } else { 0 };
         }
         Ok(false)
     }
@@ -147,51 +148,52 @@ impl Probe {
             // An ETag may be a hash of the content, and must change with each write.
             let text =
                 format!("Leasehold tests conditional writes: {:016x}\n", self.world.random());
-            match self.write(TRIAL, text, mode.clone()).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable && attempts < ATTEMPTS => {}
-                written => return written,
+            match self.write(TRIAL_OBJECT, text, mode.clone()).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable && attempts < MAX_ATTEMPTS => {
+                }
+                result => return result,
             }
             attempts += 1;
-            self.pause(Duration::from_secs(1)).await;
+            self.sleep_jittered(Duration::from_secs(1)).await;
         }
     }
 
     /// Writes the marker with a condition, since a bucket policy may allow no other writes.
     async fn store_result(&self, form: EtagForm) -> Result<bool, Error> {
-        let mode = match self.read(MARKER).await? {
-            Some(marker) if form_in(&marker) == Some(form) => return Ok(true),
-            Some((version, _)) => form.replacing(version),
+        let mode = match self.read(MARKER_OBJECT).await? {
+            Some(marker) if parse_marker(&marker) == Some(form) => return Ok(true),
+            Some((version, _)) => form.update_mode(version),
             None => PutMode::Create,
         };
-        self.write(MARKER, form.marker().to_owned(), mode).await
+        self.write(MARKER_OBJECT, form.marker_content().to_owned(), mode).await
     }
 
     async fn write(&self, name: &str, text: String, mode: PutMode) -> Result<bool, Error> {
         match self.store.put_opts(&self.folder.clone().join(name), text.into(), mode.into()).await {
             Ok(_) => Ok(true),
             Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(explain(error)),
+            Err(error) => Err(to_error(error)),
         }
     }
 
     /// Returns the version and the content of an object, or `None` if it does not exist.
     async fn read(&self, name: &str) -> Result<Option<(UpdateVersion, Vec<u8>)>, Error> {
         let path = self.folder.clone().join(name);
-        let found = match self.store.get_opts(&path, GetOptions::default()).await {
+        let object = match self.store.get_opts(&path, GetOptions::default()).await {
             Err(StoreError::NotFound { .. }) => return Ok(None),
-            found => found.map_err(explain)?,
+            object => object.map_err(to_error)?,
         };
-        Ok(Some((version_of(&found), found.bytes().await.map_err(explain)?.into())))
+        Ok(Some((version_of(&object), object.bytes().await.map_err(to_error)?.into())))
     }
 
     /// Sleeps for a random part of `max`, so that concurrent probes spread out.
-    async fn pause(&self, longest: Duration) {
-        self.world.sleep(longest / 1000 * (self.world.random() % 1000) as u32).await;
+    async fn sleep_jittered(&self, max: Duration) {
+        self.world.sleep(max / 1000 * (self.world.random() % 1000) as u32).await;
     }
 }
 
 /// Returns `None` for the marker of an earlier version, whose probe never tested that a correct
 /// condition is accepted.
-fn form_in((_, content): &(UpdateVersion, Vec<u8>)) -> Option<EtagForm> {
-    EtagForm::ALL.into_iter().find(|form| content.starts_with(form.marker().as_bytes()))
+fn parse_marker((_, content): &(UpdateVersion, Vec<u8>)) -> Option<EtagForm> {
+    EtagForm::ALL.into_iter().find(|form| content.starts_with(form.marker_content().as_bytes()))
 }

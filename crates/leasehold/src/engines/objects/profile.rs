@@ -24,18 +24,18 @@ pub(super) struct Profile {
 impl Profile {
     /// Finds the profile that AWS's own tools would use. `file` and `name` override their defaults.
     pub(super) fn find(file: Option<&str>, name: Option<&str>) -> Profile {
-        let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-        let at_home =
-            |name: &str| Path::new(&user_paths::home_dir(variable).unwrap_or_default()).join(name);
-        let or_at_home =
-            |path: Option<String>, name| path.map_or_else(|| at_home(name), PathBuf::from);
-        let named = name.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));
-        let named = named.or_else(|| variable("AWS_DEFAULT_PROFILE"));
-        let given = file.map(str::to_owned).or_else(|| variable("AWS_SHARED_CREDENTIALS_FILE"));
+        let env_var = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        let in_home =
+            |name: &str| Path::new(&user_paths::home_dir(env_var).unwrap_or_default()).join(name);
+        let or_default =
+            |custom: Option<String>, name| custom.map_or_else(|| in_home(name), PathBuf::from);
+        let profile = name.map(str::to_owned).or_else(|| env_var("AWS_PROFILE"));
+        let profile = profile.or_else(|| env_var("AWS_DEFAULT_PROFILE"));
+        let path = file.map(str::to_owned).or_else(|| env_var("AWS_SHARED_CREDENTIALS_FILE"));
         Profile {
-            credentials: or_at_home(given, ".aws/credentials"),
-            config: file.is_none().then(|| or_at_home(variable("AWS_CONFIG_FILE"), ".aws/config")),
-            name: named.unwrap_or_else(|| "default".to_owned()),
+            credentials: or_default(path, ".aws/credentials"),
+            config: file.is_none().then(|| or_default(env_var("AWS_CONFIG_FILE"), ".aws/config")),
+            name: profile.unwrap_or_else(|| "default".to_owned()),
         }
     }
 
@@ -101,27 +101,27 @@ impl Profile {
         let read = |path: &Path| file::read_text(path).unwrap_or_default();
         let config = self.config.as_deref().map(read).unwrap_or_default();
         let sections = [
-            section(&config, &format!("profile {}", self.name)),
-            section(&config, "default").filter(|_| self.name == "default"),
-            section(&read(&self.credentials), &self.name),
+            parse_section(&config, &format!("profile {}", self.name)),
+            parse_section(&config, "default").filter(|_| self.name == "default"),
+            parse_section(&read(&self.credentials), &self.name),
         ];
         sections.into_iter().flatten()
     }
 }
 
 /// Returns the `NAME = VALUE` lines of the section `[wanted]`.
-fn section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
+fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
     let (mut is_wanted, mut exists) = (false, false);
-    let mut found = HashMap::new();
+    let mut settings = HashMap::new();
     for line in text.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
             is_wanted = name.replace('"', "").split_whitespace().eq(wanted.split_whitespace());
             exists |= is_wanted;
         } else if let Some((name, value)) = line.split_once('=').filter(|_| is_wanted) {
-            found.insert(name.trim().to_lowercase(), value.trim().to_owned());
+            settings.insert(name.trim().to_lowercase(), value.trim().to_owned());
         }
     }
-    exists.then_some(found)
+    exists.then_some(settings)
 }
 
 /// Reads the files again for each request: another program may have renewed the credentials.
@@ -135,8 +135,8 @@ impl CredentialProvider for Profile {
         'a: 'b,
         Self: 'b,
     {
-        let failed = |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
-        Box::pin(std::future::ready(self.credential().map(Arc::new).map_err(failed)))
+        let wrap = |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
+        Box::pin(std::future::ready(self.credential().map(Arc::new).map_err(wrap)))
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_profile_has_the_settings_of_both_files() {
+    fn profile_merges_config_and_credentials_files() {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let path = folder.path().join(name);

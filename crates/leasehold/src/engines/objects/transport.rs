@@ -41,9 +41,9 @@ impl HttpService for Transport {
         Self: 'b,
     {
         Box::pin(async move {
-            let answer = self.answer_within_rate(request).await;
+            let result = self.send_with_retry(request).await;
             // `to_error` unwraps this error again.
-            answer.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
+            result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
         })
     }
 }
@@ -58,47 +58,48 @@ impl Transport {
 
     /// Sends a request. A write that is rejected with 429 was not executed, and is retried once:
     /// otherwise the release of a lock that was held for less than a second would always fail.
-    async fn answer_within_rate(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
-        let repetition = (request.method() == Method::PUT).then(|| request.clone());
-        match (self.answer(request).await, repetition) {
+    async fn send_with_retry(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
+        let retry = (request.method() == Method::PUT).then(|| request.clone());
+        match (self.send(request).await, retry) {
             (Err(error), Some(request)) if http::is_rate_limit(&error) => {
                 self.http.record_write_limit();
                 self.http.world().sleep(WRITE_INTERVAL).await;
-                self.answer(request).await
+                self.send(request).await
             }
-            (answer, _) => answer,
+            (result, _) => result,
         }
     }
 
-    async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
-        let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
+        let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let has_body = request.method() != Method::GET;
         // The request is already signed, so read the state of its credentials before sending.
         let renewal_failure = self.renewal.get();
         let response = self.http.client()?.call(request).await;
-        let response = response.map_err(|error| self.http.request_error(&place, &*error))?;
+        let response = response.map_err(|error| self.http.request_error(&host, &*error))?;
         let status = response.status();
         self.http.on_response(status, response.headers());
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             return Ok(response);
         }
         let (parts, body) = response.into_parts();
-        let body = body.bytes().await.map_err(|error| self.http.request_error(&place, &error))?;
+        let body = body.bytes().await.map_err(|error| self.http.request_error(&host, &error))?;
         // Some servers close the connection a moment later, since they have not read the request.
         if has_body {
             self.http.reconnect();
         }
         let text = String::from_utf8_lossy(&body);
-        let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-        if let Some(failure) = renewal_failure.filter(|_| is_refused || has_expired(&text)) {
+        let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        if let Some(failure) = renewal_failure.filter(|_| is_denied || has_expired(&text)) {
             return Err(failure);
         }
         if self.has_fixed_credentials && has_expired(&text) {
-            let why = "says that the credentials in the environment have expired: export new ones";
-            return Err(Error::permission(format!("{place} {why}")));
+            let message =
+                "says that the credentials in the environment have expired: export new ones";
+            return Err(Error::permission(format!("{host} {message}")));
         }
-        match refusal(status, &text) {
-            Some(error) => Err(error.with_server(&place)),
+        match status_error(status, &text) {
+            Some(error) => Err(error.with_server(&host)),
             None => Ok(HttpResponse::from_parts(parts, body.into())),
         }
     }
@@ -110,60 +111,62 @@ fn has_expired(body: &str) -> bool {
 }
 
 /// Converts an error response. Returns `None` for a missing object or a failed condition.
-fn refusal(status: StatusCode, body: &str) -> Option<Error> {
-    let has = |codes: &[&str]| codes.iter().any(|code| body.contains(code));
-    Some(if has(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
-        Error::config("the server has no bucket of this name")
-    } else if has(&["RequestTimeTooSkewed", "Request is not yet valid"]) {
-        Error::config("the server rejects all requests: the clock of this host is wrong")
-    } else if has_expired(body) {
-        Error::unavailable("the server says that the credentials have expired: renew them")
-    } else if has(&[
-        "AuthorizationHeaderMalformed",
-        "PermanentRedirect",
-        "IllegalLocationConstraint",
-    ]) || status.is_redirection()
-    {
-        Error::config("the server has this bucket in another region: add ?region=")
-    } else if has(&["InvalidAccessKeyId", "SignatureDoesNotMatch"]) {
-        Error::permission("the server refuses this key or its secret")
-    } else if status == StatusCode::NOT_IMPLEMENTED {
-        without_conditions()
-    } else if http::is_throttled(status) || has(&["SlowDown"]) {
-        http::throttled_error(status)
-    } else {
-        let error = match status {
-            StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
-                return None;
+fn status_error(status: StatusCode, body: &str) -> Option<Error> {
+    let mentions = |codes: &[&str]| codes.iter().any(|code| body.contains(code));
+    Some(
+        if mentions(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
+            Error::config("the server has no bucket of this name")
+        } else if mentions(&["RequestTimeTooSkewed", "Request is not yet valid"]) {
+            Error::config("the server rejects all requests: the clock of this host is wrong")
+        } else if has_expired(body) {
+            Error::unavailable("the server says that the credentials have expired: renew them")
+        } else if mentions(&[
+            "AuthorizationHeaderMalformed",
+            "PermanentRedirect",
+            "IllegalLocationConstraint",
+        ]) || status.is_redirection()
+        {
+            Error::config("the server has this bucket in another region: add ?region=")
+        } else if mentions(&["InvalidAccessKeyId", "SignatureDoesNotMatch"]) {
+            Error::permission("the server refuses this key or its secret")
+        } else if status == StatusCode::NOT_IMPLEMENTED {
+            no_conditional_writes()
+        } else if http::is_throttled(status) || mentions(&["SlowDown"]) {
+            http::throttled_error(status)
+        } else {
+            let error = match status {
+                StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
+                    return None;
+                }
+                StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => Error::permission(
+                    "the server refuses this user, who needs permission to read, write and list objects there",
+                ),
+                _ => http::unexpected_status(status),
+            };
+            match xml_text(body, "Message") {
+                Some(reason) => error.caused_by(io::Error::other(reason)),
+                None => error,
             }
-            StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => Error::permission(
-                "the server refuses this user, who needs permission to read, write and list objects there",
-            ),
-            _ => http::unexpected_status(status),
-        };
-        match between(body, "Message") {
-            Some(reason) => error.caused_by(io::Error::other(reason)),
-            None => error,
-        }
-    })
+        },
+    )
 }
 
-pub(super) fn between<'a>(body: &'a str, element: &str) -> Option<&'a str> {
+pub(super) fn xml_text<'a>(body: &'a str, element: &str) -> Option<&'a str> {
     let (_, rest) = body.split_once(&format!("<{element}>"))?;
     let (text, _) = rest.split_once(&format!("</{element}>"))?;
     Some(text.trim()).filter(|text| !text.is_empty())
 }
 
-pub(super) fn without_conditions() -> Error {
+pub(super) fn no_conditional_writes() -> Error {
     Error::unsupported(
         "the server replaces an object even if another client has changed it, so two processes could hold one lock: use a store with conditional writes",
     )
 }
 
-pub(super) fn explain(error: object_store::Error) -> Error {
+pub(super) fn to_error(error: object_store::Error) -> Error {
     let mut causes = successors(Some(&error as &(dyn StdError + 'static)), |&cause| cause.source());
-    if let Some(own) = causes.find_map(|cause| cause.downcast_ref::<Error>()) {
-        return own.clone();
+    if let Some(inner) = causes.find_map(|cause| cause.downcast_ref::<Error>()) {
+        return inner.clone();
     }
     let cause = dial::root_cause(&error);
     Error::unavailable("the server sent an invalid response").caused_by(cause).maybe_done()
@@ -175,8 +178,8 @@ mod tests {
     use crate::error::ErrorKind;
 
     #[test]
-    fn a_refusal_says_what_to_change() {
-        let rows = [
+    fn error_response_maps_to_kind_and_remedy() {
+        let cases = [
             (404, "<Code>NoSuchBucket</Code>", ErrorKind::Config, "no bucket"),
             (403, "<Code>RequestTimeTooSkewed</Code>", ErrorKind::Config, "clock of this host"),
             (400, "<Code>ExpiredToken</Code>", ErrorKind::Unavailable, "renew them"),
@@ -187,14 +190,17 @@ mod tests {
             (503, "<Code>SlowDown</Code>", ErrorKind::Unavailable, "too many"),
             (500, "", ErrorKind::Unavailable, "500"),
         ];
-        for (status, body, kind, words) in rows {
-            let error = refusal(StatusCode::from_u16(status).unwrap(), body).unwrap();
-            assert!(error.kind() == kind && error.to_string().contains(words), "{status}: {error}");
+        for (status, body, kind, expected) in cases {
+            let error = status_error(StatusCode::from_u16(status).unwrap(), body).unwrap();
+            assert!(
+                error.kind() == kind && error.to_string().contains(expected),
+                "{status}: {error}"
+            );
         }
-        let error = refusal(StatusCode::BAD_REQUEST, "<Message>No header.</Message>").unwrap();
+        let error = status_error(StatusCode::BAD_REQUEST, "<Message>No header.</Message>").unwrap();
         assert_eq!(error.source().unwrap().to_string(), "No header.");
         for status in [404, 409, 412] {
-            assert_eq!(refusal(StatusCode::from_u16(status).unwrap(), "<Code>x</Code>"), None);
+            assert_eq!(status_error(StatusCode::from_u16(status).unwrap(), "<Code>x</Code>"), None);
         }
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct Config {
     pub(super) path: PathBuf,
     /// True if a missing directory is created. This is only done for the default path, since
     /// another path may be mistyped.
-    pub(super) makes_directory: bool,
+    pub(super) creates_dir: bool,
     /// True to skip the file system check (`fs=any`).
     pub(super) any_fs: bool,
 }
@@ -29,8 +29,8 @@ impl Config {
             .ok_or_else(|| Error::config("the url of a lock database must begin with sqlite:"))?;
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let path = parse_path(path)?;
-        let makes_directory = default_path().is_ok_and(|default| default == path);
-        Ok(Config { path, makes_directory, any_fs: parse_options(options)? })
+        let creates_dir = default_path().is_ok_and(|default| default == path);
+        Ok(Config { path, creates_dir, any_fs: parse_options(options)? })
     }
 }
 
@@ -58,11 +58,12 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
             "a lock database must be a file: for locks inside one process, use the url memory:",
         ));
     }
-    let path = user_paths::path_from_bytes(decode(without_slashes(text, user_paths::HAS_DRIVES)?)?);
+    let path =
+        user_paths::path_from_bytes(decode(strip_url_slashes(text, user_paths::HAS_DRIVES)?)?);
     absolute(&path.ok_or_else(|| Error::config("the path of a lock database is not UTF-8"))?)
 }
 
-fn without_slashes(text: &str, has_drives: bool) -> Result<&str, Error> {
+fn strip_url_slashes(text: &str, has_drives: bool) -> Result<&str, Error> {
     let after_slashes = text.strip_prefix("//");
     let path = after_slashes.unwrap_or(text);
     match from_drive(path).filter(|_| has_drives) {
@@ -127,7 +128,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn both_spellings_of_an_absolute_path_name_the_same_file() {
+    fn both_forms_of_absolute_path_name_same_file() {
         assert_eq!(path("sqlite:/var/lib/locks.db"), Path::new("/var/lib/locks.db"));
         assert_eq!(path("sqlite:///var/lib/locks.db"), Path::new("/var/lib/locks.db"));
         assert_eq!(path("sqlite:locks.db"), env::current_dir().unwrap().join("locks.db"));
@@ -135,7 +136,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_path_may_hold_any_byte_by_percent_encoding() {
+    fn path_is_percent_decoded() {
         assert_eq!(path("sqlite:/a%20b/%3f%25"), Path::new("/a b/?%"));
         assert_eq!(path("sqlite:/%ff").into_os_string().into_encoded_bytes(), b"/\xff");
         for url in ["sqlite:/%", "sqlite:/%2", "sqlite:/%zz", "sqlite:/%00", "sqlite:/é%é"] {
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_option_is_refused_with_a_list_of_the_known() {
+    fn unknown_option_error_lists_known_options() {
         assert!(Config::parse("sqlite:/a?fs=any").unwrap().any_fs);
         assert!(!Config::parse("sqlite:/a?").unwrap().any_fs);
         let message = Config::parse("sqlite:/a?mode=ro").unwrap_err().to_string();
@@ -153,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_file_of_this_host_is_refused() {
+    fn url_without_local_file_is_rejected() {
         for url in ["sqlite://host/a", "sqlite::memory:", "sqlite:/", "sqlite:/a/", "postgres:/a"] {
             assert!(Config::parse(url).is_err(), "{url}");
         }
     }
 
     #[test]
-    fn a_drive_letter_may_follow_any_usual_number_of_slashes() {
+    fn drive_letter_may_follow_zero_to_three_slashes() {
         for (text, path) in [
             (r"C:\a b\ö.db", r"C:\a b\ö.db"),
             ("/C:/a.db", "C:/a.db"),
@@ -169,15 +170,15 @@ mod tests {
             ("////server/share/a.db", "//server/share/a.db"),
             (r"\\server\share\a.db", r"\\server\share\a.db"),
         ] {
-            assert_eq!(without_slashes(text, true).unwrap(), path);
+            assert_eq!(strip_url_slashes(text, true).unwrap(), path);
         }
-        assert!(without_slashes("//host/a.db", true).is_err());
-        assert_eq!(without_slashes("///C:/a.db", false).unwrap(), "/C:/a.db");
+        assert!(strip_url_slashes("//host/a.db", true).is_err());
+        assert_eq!(strip_url_slashes("///C:/a.db", false).unwrap(), "/C:/a.db");
     }
 
     #[cfg(windows)]
     #[test]
-    fn all_spellings_of_a_path_on_a_drive_name_the_same_file() {
+    fn all_forms_of_drive_path_name_same_file() {
         for url in [r"sqlite:C:\a b\ö.db", "sqlite:C:/a%20b/%c3%b6.db", "sqlite:///C:/a b/ö.db"] {
             assert_eq!(path(url), Path::new(r"C:\a b\ö.db"));
         }

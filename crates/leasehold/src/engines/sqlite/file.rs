@@ -10,22 +10,22 @@ use std::io::{self, ErrorKind as IoKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The paths of one lock database.
 #[derive(Clone, Debug)]
 pub(super) struct Files {
     /// The path from the URL.
-    given: PathBuf,
+    configured: PathBuf,
     /// The same with links resolved. SQLite names its other files after this one.
     pub(super) db: PathBuf,
     /// The directory of the sockets by which clients wake each other.
-    pub(super) wake: PathBuf,
+    pub(super) wake_dir: PathBuf,
 }
 
 /// Identifies the files that are currently at the paths of the database, its WAL and its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Identity([(u64, u64); 3]);
+pub(super) struct FileIds([(u64, u64); 3]);
 
 /// Held while a database is opened or created. The kernel releases it when the process exits.
 #[derive(Debug)]
@@ -36,40 +36,41 @@ pub(super) struct OpenLock {
 impl Files {
     /// Checks the directory and its file system. Creates the directory only for the default path.
     pub(super) fn prepare(config: &Config) -> Result<Files, Error> {
-        let given = &config.path;
-        let parent = given.parent().expect("the config rejects a path without a file name");
-        if config.makes_directory {
-            make_directory(parent).map_err(|error| no_place(error, parent))?;
+        let configured = &config.path;
+        let parent = configured.parent().expect("the config rejects a path without a file name");
+        if config.creates_dir {
+            create_private_dirs(parent).map_err(|error| default_dir_error(error, parent))?;
         }
         match (!config.any_fs).then(|| files::file_system(parent)) {
-            Some(Ok(found)) => judge_file_system(&found, parent)?,
+            Some(Ok(kind)) => check_file_system(&kind, parent)?,
             Some(Err(error)) if parent.exists() => return Err(io_error(error, parent)),
             _ => {}
         }
         if !parent.exists() {
-            return Err(no_directory(parent));
+            return Err(missing_dir_error(parent));
         }
-        let db = resolve(given).map_err(|error| io_error(error, given))?;
-        let files = Files { given: given.clone(), wake: beside(&db, "-wake"), db };
-        files.make_wake_directory()?;
+        let db = resolve(configured).map_err(|error| io_error(error, configured))?;
+        let files =
+            Files { configured: configured.clone(), wake_dir: with_suffix(&db, "-wake"), db };
+        files.create_wake_dir()?;
         Ok(files)
     }
 
     /// Waits until no other process is opening this database.
     pub(super) fn lock_for_opening(&self, world: &World) -> Result<OpenLock, Error> {
-        let path = self.wake.join("open.lock");
+        let path = self.wake_dir.join("open.lock");
         let file = match files::create_file(&path) {
             Err(error) if error.kind() == IoKind::AlreadyExists => {
                 OpenOptions::new().write(true).open(&path)
             }
-            made => made,
+            result => result,
         };
         let file = file.map_err(|error| io_error(error, &path))?;
-        let patience = world.now() + OPEN_PATIENCE;
+        let deadline = world.now() + OPEN_TIMEOUT;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(OpenLock { _file: file }),
-                Err(TryLockError::WouldBlock) if world.now() < patience => {
+                Err(TryLockError::WouldBlock) if world.now() < deadline => {
                     World::pause(Duration::from_millis(1));
                 }
                 Err(error) => {
@@ -83,18 +84,18 @@ impl Files {
     /// Creates the database file if it is missing, and removes a stale WAL and index.
     // Closing any descriptor of a file drops all POSIX locks that the process has on it. Here that
     // is safe: the file is new, so no process has it open.
-    pub(super) fn make(&self, _lock: &OpenLock) -> Result<(), Error> {
+    pub(super) fn create_if_missing(&self, _lock: &OpenLock) -> Result<(), Error> {
         match fs::metadata(&self.db) {
-            Ok(found) if !found.is_file() => {
+            Ok(meta) if !meta.is_file() => {
                 Err(Error::config(format!("{} is not a file", self.db.display())))
             }
-            Ok(_) if files::file_info(&self.db).is_ok_and(|found| found.hard_links > 1) => {
+            Ok(_) if files::file_info(&self.db).is_ok_and(|meta| meta.hard_links > 1) => {
                 let message =
                     "has several hard links, and SQLite keeps a log for each: give it one name";
                 Err(Error::config(format!("the lock database {} {message}", self.db.display())))
             }
             // SQLite removes the index before the WAL, so a lone index belongs to a deleted WAL.
-            Ok(_) if !self.has("-wal") => self.remove("-shm"),
+            Ok(_) if !self.has_sidecar("-wal") => self.remove_sidecar("-shm"),
             Ok(_) => Ok(()),
             Err(error) if error.kind() == IoKind::NotFound => {
                 if fs::symlink_metadata(&self.db).is_ok() {
@@ -106,19 +107,19 @@ impl Files {
                 // SQLite finds these by name, and would use a deleted database's for the new one.
                 ["-wal", "-shm", "-journal"]
                     .into_iter()
-                    .try_for_each(|suffix| self.remove(suffix))?;
+                    .try_for_each(|suffix| self.remove_sidecar(suffix))?;
                 files::create_file(&self.db).map(drop).map_err(|error| io_error(error, &self.db))
             }
             Err(error) => Err(io_error(error, &self.db)),
         }
     }
 
-    fn has(&self, suffix: &str) -> bool {
-        fs::symlink_metadata(beside(&self.db, suffix)).is_ok()
+    fn has_sidecar(&self, suffix: &str) -> bool {
+        fs::symlink_metadata(with_suffix(&self.db, suffix)).is_ok()
     }
 
-    fn remove(&self, suffix: &str) -> Result<(), Error> {
-        let path = beside(&self.db, suffix);
+    fn remove_sidecar(&self, suffix: &str) -> Result<(), Error> {
+        let path = with_suffix(&self.db, suffix);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != IoKind::NotFound => Err(io_error(error, &path)),
             _ => Ok(()),
@@ -126,30 +127,30 @@ impl Files {
     }
 
     /// Returns `None` if a file is missing or unreadable, or if the database is empty.
-    pub(super) fn identity(&self) -> Option<Identity> {
+    pub(super) fn file_ids(&self) -> Option<FileIds> {
         let id = |suffix| match files::OPEN_FILES_CANNOT_MOVE {
             true => Some((0, 0)),
-            false => files::file_info(&beside(&self.db, suffix)).ok().map(|found| found.id),
+            false => files::file_info(&with_suffix(&self.db, suffix)).ok().map(|meta| meta.id),
         };
         // A database that was truncated to zero bytes counts as replaced.
-        let db = files::file_info(&self.given).ok().filter(|found| found.bytes > 0)?;
-        Some(Identity([db.id, id("-wal")?, id("-shm")?]))
+        let db = files::file_info(&self.configured).ok().filter(|meta| meta.bytes > 0)?;
+        Some(FileIds([db.id, id("-wal")?, id("-shm")?]))
     }
 
     // The mode of this directory keeps other users from sending wake-ups. Datagrams have no other
     // proof of their sender.
-    fn make_wake_directory(&self) -> Result<(), Error> {
-        let wrap = |error| io_error(error, &self.wake);
-        make_directory(&self.wake).map_err(wrap)?;
-        if !files::make_private(&self.wake).map_err(wrap)? {
+    fn create_wake_dir(&self) -> Result<(), Error> {
+        let wrap = |error| io_error(error, &self.wake_dir);
+        create_private_dirs(&self.wake_dir).map_err(wrap)?;
+        if !files::make_private(&self.wake_dir).map_err(wrap)? {
             let message = "belongs to another user: one lock database serves one user";
-            return Err(Error::permission(format!("{} {message}", self.wake.display())));
+            return Err(Error::permission(format!("{} {message}", self.wake_dir.display())));
         }
         Ok(())
     }
 }
 
-pub(super) fn no_directory(directory: &Path) -> Error {
+pub(super) fn missing_dir_error(directory: &Path) -> Error {
     let directory = directory.display();
     Error::config(format!(
         "the directory {directory} does not exist: create it, or correct the url of the store"
@@ -157,20 +158,20 @@ pub(super) fn no_directory(directory: &Path) -> Error {
 }
 
 /// Creates a directory and its parents, accessible only to this user.
-fn make_directory(path: &Path) -> io::Result<()> {
+fn create_private_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    path.parent().map_or(Ok(()), make_directory)?;
+    path.parent().map_or(Ok(()), create_private_dirs)?;
     match files::create_directory(path) {
         // Another process has just created it.
         Err(_) if path.is_dir() => Ok(()),
-        made => made,
+        result => result,
     }
 }
 
 /// Converts an error for the directory of the default lock database, which the user did not name.
-fn no_place(error: io::Error, directory: &Path) -> Error {
+fn default_dir_error(error: io::Error, directory: &Path) -> Error {
     let kind = match error.kind() {
         IoKind::PermissionDenied | IoKind::ReadOnlyFilesystem => ErrorKind::Permission,
         // Some file systems, such as /proc, do not allow new directories.
@@ -201,8 +202,8 @@ pub(super) fn io_error(error: io::Error, path: &Path) -> Error {
     Error::new(kind, message).caused_by(error)
 }
 
-fn judge_file_system(found: &FileSystem, directory: &Path) -> Result<(), Error> {
-    let FileSystem::Unsafe(name) = found else { return Ok(()) };
+fn check_file_system(kind: &FileSystem, directory: &Path) -> Result<(), Error> {
+    let FileSystem::Unsafe(name) = kind else { return Ok(()) };
     let directory = directory.display();
     Err(Error::config(format!(
         "the file system of {directory} is {name}, whose file locks may be unreliable: choose a local one, or add ?fs=any to the url"
@@ -221,7 +222,7 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
@@ -233,23 +234,23 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn the_directories_of_the_default_path_are_made_for_this_user_alone() {
+    fn default_path_directories_are_private() {
         use std::os::unix::fs::MetadataExt;
-        let place = tempfile::TempDir::new().unwrap();
-        let state = place.path().join("state");
+        let temp = tempfile::TempDir::new().unwrap();
+        let state = temp.path().join("state");
         let path = state.join("leasehold").join("locks.db");
 
-        Files::prepare(&Config { path, makes_directory: true, any_fs: false }).unwrap();
+        Files::prepare(&Config { path, creates_dir: true, any_fs: false }).unwrap();
 
-        for made in [&state, &state.join("leasehold"), &state.join("leasehold/locks.db-wake")] {
-            assert_eq!(fs::metadata(made).unwrap().mode() & 0o777, 0o700, "{}", made.display());
+        for dir in [&state, &state.join("leasehold"), &state.join("leasehold/locks.db-wake")] {
+            assert_eq!(fs::metadata(dir).unwrap().mode() & 0o777, 0o700, "{}", dir.display());
         }
     }
 
     #[test]
-    fn a_network_file_system_is_refused_by_name_and_says_how_to_override() {
-        assert!(judge_file_system(&FileSystem::Local("ext4".into()), Path::new("/x")).is_ok());
-        let error = judge_file_system(&FileSystem::Unsafe("NFS".into()), Path::new("/x"));
+    fn network_file_system_error_names_type_and_override() {
+        assert!(check_file_system(&FileSystem::Local("ext4".into()), Path::new("/x")).is_ok());
+        let error = check_file_system(&FileSystem::Unsafe("NFS".into()), Path::new("/x"));
         let (kind, message) = error.map_err(|it| (it.kind(), it.to_string())).unwrap_err();
         assert_eq!(kind, ErrorKind::Config);
         assert!(message.contains("NFS") && message.contains("?fs=any"), "{message}");

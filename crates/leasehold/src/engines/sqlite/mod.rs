@@ -55,11 +55,14 @@ impl SqliteEngine {
 
     fn start(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
         if context.events.is_read_only() {
-            return Ok(Arc::new(reader::Reader::open(Config::parse(url)?, &context.world)?));
+            return Ok(Arc::new(reader::ReadOnlyEngine::open(
+                Config::parse(url)?,
+                &context.world,
+            )?));
         }
         let store = Store::open(Config::parse(url)?, &context)?;
-        let (jobs, todo) = channel();
-        let worker = Worker::new(store, context, todo)?;
+        let (jobs, receiver) = channel();
+        let worker = Worker::new(store, context, receiver)?;
         World::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {
             Error::unavailable("cannot start a thread for the lock database").caused_by(error)
         })?;
@@ -67,15 +70,17 @@ impl SqliteEngine {
     }
 
     /// Sends a job to the database's thread. Returns a future of its reply.
-    fn hand_over<T: Send + 'static>(
+    fn submit<T: Send + 'static>(
         &self,
         job: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Job,
     ) -> Answer<T> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         if self.jobs.send(job(reply)).is_err() {
-            return Box::pin(async { Err(worker::closed()) });
+            return Box::pin(async { Err(worker::closed_error()) });
         }
-        Box::pin(async { answer.await.unwrap_or_else(|_| Err(worker::closed().maybe_done())) })
+        Box::pin(async {
+            receiver.await.unwrap_or_else(|_| Err(worker::closed_error().maybe_done()))
+        })
     }
 }
 
@@ -93,7 +98,7 @@ impl Engine for SqliteEngine {
     fn send(&self, request: Request) -> Option<Reply> {
         match self.jobs.send(Job::Request(request)) {
             Ok(()) => None,
-            Err(unsent) => unsent.0.refusal(worker::closed()),
+            Err(unsent) => unsent.0.rejection(worker::closed_error()),
         }
     }
 
@@ -103,11 +108,11 @@ impl Engine for SqliteEngine {
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
-        self.hand_over(|reply| Job::Inspect(resource, deadline, reply))
+        self.submit(|reply| Job::Inspect(resource, deadline, reply))
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
-        self.hand_over(|reply| Job::List(deadline, reply))
+        self.submit(|reply| Job::List(deadline, reply))
     }
 
     fn resize(
@@ -116,7 +121,7 @@ impl Engine for SqliteEngine {
         permits: u32,
         deadline: Instant,
     ) -> Answer<Option<u32>> {
-        self.hand_over(|reply| Job::Resize((resource, permits), deadline, reply))
+        self.submit(|reply| Job::Resize((resource, permits), deadline, reply))
     }
 
     fn transaction_check(&self) -> Option<String> {
@@ -124,7 +129,7 @@ impl Engine for SqliteEngine {
     }
 
     fn close(&self) -> Answer<()> {
-        let closing = self.hand_over(Job::Close);
+        let closing = self.submit(Job::Close);
         // Closing twice is not an error.
         Box::pin(async { closing.await.or(Ok(())) })
     }

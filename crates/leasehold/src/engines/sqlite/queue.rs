@@ -4,7 +4,7 @@
 //! Queued requests share a transaction, grouped by lock. And the heartbeats of waiters are admitted
 //! a few at a time, so that no number of them delays a renewal or a release.
 
-use super::worker::{Job, too_late};
+use super::worker::{Job, timeout_error};
 use crate::engine::{EventSender, Operation, Request};
 use crate::error::Error;
 use crate::world::World;
@@ -15,12 +15,12 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 /// How many jobs are searched for requests that can share a transaction.
-const BATCH: usize = 128;
+const MAX_BATCH_SIZE: usize = 128;
 
-const HEARTBEATS: usize = 32;
+const HEARTBEAT_BATCH_SIZE: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct JobQueue {
     world: World,
     events: EventSender,
     jobs: Receiver<Job>,
@@ -31,10 +31,10 @@ pub(super) struct Queue {
     heartbeat_order: VecDeque<ClaimId>,
 }
 
-impl Queue {
-    pub(super) fn new(world: World, events: EventSender, jobs: Receiver<Job>) -> Queue {
+impl JobQueue {
+    pub(super) fn new(world: World, events: EventSender, jobs: Receiver<Job>) -> JobQueue {
         let (admitted, heartbeats, heartbeat_order) = Default::default();
-        Queue { world, events, jobs, admitted, heartbeats, heartbeat_order }
+        JobQueue { world, events, jobs, admitted, heartbeats, heartbeat_order }
     }
 
     /// Waits for the next job whose deadline has not passed. `None` once the engine is dropped.
@@ -44,11 +44,11 @@ impl Queue {
                 if self.heartbeat_order.is_empty() {
                     self.add(self.jobs.recv().ok()?);
                 }
-                self.fetch();
+                self.admit_new();
             }
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= self.world.now() => {
-                    job.refuse(too_late(), &self.events)
+                    job.reject(timeout_error(), &self.events)
                 }
                 Some(job) => return Some(job),
                 None => {}
@@ -58,39 +58,39 @@ impl Queue {
 
     /// Returns `first` and the requests that share its transaction, grouped by lock. None of them
     /// overtakes a read or a close.
-    pub(super) fn batch(&mut self, first: Request) -> Vec<Vec<Request>> {
-        let (now, mut locks, mut others) = (self.world.now(), vec![vec![first]], Vec::new());
-        for _ in 0..BATCH {
+    pub(super) fn take_batch(&mut self, first: Request) -> Vec<Vec<Request>> {
+        let (now, mut locks, mut deferred) = (self.world.now(), vec![vec![first]], Vec::new());
+        for _ in 0..MAX_BATCH_SIZE {
             match self.admitted.pop_front() {
-                Some(job) if job.deadline() <= now => job.refuse(too_late(), &self.events),
+                Some(job) if job.deadline() <= now => job.reject(timeout_error(), &self.events),
                 Some(Job::Request(request)) => {
                     match locks.iter_mut().find(|lock| lock[0].resource == request.resource) {
                         Some(lock) if delays_hand_off(lock, &request) => {
-                            others.push(Job::Request(request));
+                            deferred.push(Job::Request(request));
                             break;
                         }
                         Some(lock) => lock.push(request),
                         None => locks.push(vec![request]),
                     }
                 }
-                Some(job @ Job::Forget(_)) => others.push(job),
+                Some(job @ Job::Forget(_)) => deferred.push(job),
                 barrier => {
-                    others.extend(barrier);
+                    deferred.extend(barrier);
                     break;
                 }
             }
         }
-        self.put_back(others);
+        self.requeue(deferred);
         locks
     }
 
     /// Puts jobs at the front of the queue.
-    pub(super) fn put_back(&mut self, jobs: Vec<Job>) {
+    pub(super) fn requeue(&mut self, jobs: Vec<Job>) {
         jobs.into_iter().rev().for_each(|job| self.admitted.push_front(job));
     }
 
-    pub(super) fn into_rest(mut self) -> VecDeque<Job> {
-        self.fetch();
+    pub(super) fn into_remaining(mut self) -> VecDeque<Job> {
+        self.admit_new();
         self.admit_heartbeats(usize::MAX);
         self.admitted
     }
@@ -98,37 +98,37 @@ impl Queue {
     /// Sleeps briefly while another process has the database, and rejects expired jobs meanwhile.
     // The pause is short and random, so that no client waits for long or is always just too late.
     // After eight tries the pauses get shorter, which favours the clients that have waited longest.
-    pub(super) fn pause(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {
+    pub(super) fn back_off(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {
         let now = self.world.now();
         if now >= deadline {
-            return Err(too_late());
+            return Err(timeout_error());
         }
         // A short wait must not admit more heartbeats than the transactions in between execute.
         if tries.is_multiple_of(16) && *tries > 0 {
-            self.fetch();
-            self.refuse_late(now);
+            self.admit_new();
+            self.reject_expired(now);
         }
-        let longest = if *tries < 8 { 450 } else { 100 };
+        let max_jitter = if *tries < 8 { 450 } else { 100 };
         *tries += 1;
-        World::pause(Duration::from_micros(50 + self.world.random() % longest));
+        World::pause(Duration::from_micros(50 + self.world.random() % max_jitter));
         Ok(())
     }
 
-    fn refuse_late(&mut self, now: Instant) {
+    fn reject_expired(&mut self, now: Instant) {
         if self.admitted.iter().any(|job| job.deadline() <= now) {
-            let (late, admitted): (VecDeque<Job>, VecDeque<Job>) =
+            let (expired, admitted): (VecDeque<Job>, VecDeque<Job>) =
                 self.admitted.drain(..).partition(|job| job.deadline() <= now);
             self.admitted = admitted;
-            late.into_iter().for_each(|job| job.refuse(too_late(), &self.events));
+            expired.into_iter().for_each(|job| job.reject(timeout_error(), &self.events));
         }
     }
 
     /// Admits all new jobs except heartbeats, and then the oldest heartbeats.
-    fn fetch(&mut self) {
+    fn admit_new(&mut self) {
         while let Ok(job) = self.jobs.try_recv() {
             self.add(job);
         }
-        self.admit_heartbeats(HEARTBEATS);
+        self.admit_heartbeats(HEARTBEAT_BATCH_SIZE);
     }
 
     fn add(&mut self, job: Job) {
@@ -140,7 +140,7 @@ impl Queue {
             Job::Resize(..) | Job::Inspect(..) | Job::List(..) => {}
         }
         match job {
-            Job::Request(request) if matches!(request.operation, Operation::Claim(ask) if !ask.first) =>
+            Job::Request(request) if matches!(request.operation, Operation::Claim(options) if !options.first) =>
             {
                 self.heartbeat_order.push_back(request.claim);
                 self.heartbeats.insert(request.claim, request);
@@ -149,8 +149,8 @@ impl Queue {
         }
     }
 
-    fn admit_heartbeats(&mut self, most: usize) {
-        for _ in 0..most {
+    fn admit_heartbeats(&mut self, max: usize) {
+        for _ in 0..max {
             let Some(claim) = self.heartbeat_order.pop_front() else { return };
             self.admit_heartbeat(claim);
         }
@@ -164,7 +164,7 @@ impl Queue {
 /// True if `next` is a new claim that follows a release. The next holder is only notified after the
 /// commit, and should not wait for the insertion of a waiter.
 fn delays_hand_off(batched: &[Request], next: &Request) -> bool {
-    matches!(next.operation, Operation::Claim(ask) if ask.first)
+    matches!(next.operation, Operation::Claim(options) if options.first)
         && batched.iter().any(|request| matches!(request.operation, Operation::Release(_)))
 }
 
@@ -174,13 +174,17 @@ mod tests {
     use leasehold_core::{ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
 
     #[test]
-    fn a_release_passes_the_heartbeats_of_other_claims_but_not_its_own() {
+    fn release_overtakes_only_heartbeats_of_other_claims() {
         let (sender, jobs) = std::sync::mpsc::channel();
         let world = World::with_thread("queue").unwrap();
-        let mut queue = Queue::new(world, EventSender::new(drop), jobs);
-        let span = Duration::from_secs(1);
-        let terms =
-            LeaseTerms { ttl: span, lock_delay: span, place_life: span, place_margin: span };
+        let mut queue = JobQueue::new(world, EventSender::new(drop), jobs);
+        let second = Duration::from_secs(1);
+        let terms = LeaseTerms {
+            ttl: second,
+            lock_delay: second,
+            place_life: second,
+            place_margin: second,
+        };
         let send = |serial, operation| {
             let (name, claim) = (ResourceName::new("a").unwrap(), ClaimId::new(1, serial));
             sender.send(Job::Request(Request::new(name, claim, terms, operation))).unwrap();

@@ -1,11 +1,11 @@
 //! The engine of a read-only client: opens the database for each read, and creates no file.
 
 use super::config::Config;
-use super::file::{beside, io_error, no_directory};
-use super::rows::{Here, Rows};
-use super::store::{Refusal, is_busy, is_new, now, sql_error, unknown_boot};
+use super::file::{io_error, missing_dir_error, with_suffix};
+use super::rows::{LocalClient, Rows};
+use super::store::{OpenError, is_busy, is_new, now, sql_error, unknown_boot_error};
 use super::view;
-use super::worker::{NAME, closed};
+use super::worker::{NAME, closed_error};
 use crate::engine::{Answer, Capabilities, Engine, Inspection, Reach, Reply, Request};
 use crate::error::Error;
 use crate::world::system::files;
@@ -19,44 +19,44 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long the first read waits for other processes.
-const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads a lock database. A missing database has no locks.
 #[derive(Clone, Debug)]
-pub(super) struct Reader {
+pub(super) struct ReadOnlyEngine {
     path: PathBuf,
     world: World,
     boot: String,
 }
 
-impl Reader {
+impl ReadOnlyEngine {
     /// Checks that the path is a lock database that this user can read, or could become one.
-    pub(super) fn open(config: Config, world: &World) -> Result<Reader, Error> {
+    pub(super) fn open(config: Config, world: &World) -> Result<ReadOnlyEngine, Error> {
         if let Some(parent) = config.path.parent().filter(|parent| !parent.exists())
-            && !config.makes_directory
+            && !config.creates_dir
         {
-            return Err(no_directory(parent));
+            return Err(missing_dir_error(parent));
         }
-        let boot = world::boot_id().map_err(unknown_boot)?;
-        let reader = Reader { path: config.path, world: world.clone(), boot };
-        reader.read(world.now() + OPEN_PATIENCE, &|_, _| Ok(()))?;
+        let boot = world::boot_id().map_err(unknown_boot_error)?;
+        let reader = ReadOnlyEngine { path: config.path, world: world.clone(), boot };
+        reader.read(world.now() + OPEN_TIMEOUT, &|_, _| Ok(()))?;
         Ok(reader)
     }
 
     /// Runs `query` on its own thread, since SQLite blocks. Without a database, returns `empty`.
-    fn answer<T: Send + 'static>(
+    fn spawn_query<T: Send + 'static>(
         &self,
         deadline: Instant,
         empty: T,
-        query: impl Fn(Rows<'_>, Here<'_>) -> SqlResult<T> + Send + 'static,
+        query: impl Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T> + Send + 'static,
     ) -> Answer<T> {
-        let (reader, (reply, answer)) = (self.clone(), oneshot::channel());
+        let (reader, (reply, receiver)) = (self.clone(), oneshot::channel());
         // If no thread can be started, the sender is dropped, which fails the future.
         let _ = World::thread("leasehold-sqlite", move || {
-            let found = reader.read(deadline, &query).map(|found| found.unwrap_or(empty));
-            let _ = reply.send(found.map_err(|error| error.on(NAME)));
+            let result = reader.read(deadline, &query).map(|result| result.unwrap_or(empty));
+            let _ = reply.send(result.map_err(|error| error.on(NAME)));
         });
-        Box::pin(async { answer.await.unwrap_or_else(|_| Err(closed())) })
+        Box::pin(async { receiver.await.unwrap_or_else(|_| Err(closed_error())) })
     }
 
     fn read<T>(&self, deadline: Instant, query: &Query<'_, T>) -> Result<Option<T>, Error> {
@@ -67,32 +67,35 @@ impl Reader {
             };
             // Without a WAL, no process has the database open. SQLite would create the WAL and its
             // index unless the file is opened as immutable, an assumption that is verified below.
-            let unused = || {
-                let written = fs::metadata(&path).and_then(|file| file.modified()).ok();
-                written.filter(|_| !beside(&path, "-wal").exists())
+            let mtime_if_unused = || {
+                let mtime = fs::metadata(&path).and_then(|file| file.modified()).ok();
+                mtime.filter(|_| !with_suffix(&path, "-wal").exists())
             };
-            let before = unused();
-            let result = self.attempt(&path, before.is_some(), query);
-            let is_busy = matches!(&result, Err(Refusal::Sql(error)) if is_busy(error));
-            if (is_busy || before != unused()) && self.world.now() < deadline {
+            let before = mtime_if_unused();
+            let result = self.try_read(&path, before.is_some(), query);
+            let is_busy = matches!(&result, Err(OpenError::Sql(error)) if is_busy(error));
+            if (is_busy || before != mtime_if_unused()) && self.world.now() < deadline {
                 World::pause(Duration::from_millis(1));
                 continue;
             }
-            return result.map_err(|refusal| match refusal {
-                Refusal::Sql(error) => sql_error(error, &path),
-                Refusal::Other(error) => error,
+            return result.map_err(|failure| match failure {
+                OpenError::Sql(error) => sql_error(error, &path),
+                OpenError::Other(error) => error,
             });
         }
     }
 
-    fn attempt<T>(
+    fn try_read<T>(
         &self,
         path: &Path,
         is_immutable: bool,
         query: &Query<'_, T>,
-    ) -> Result<Option<T>, Refusal> {
+    ) -> Result<Option<T>, OpenError> {
         if !path.is_file() {
-            return Err(Refusal::Other(Error::config(format!("{} is not a file", path.display()))));
+            return Err(OpenError::Other(Error::config(format!(
+                "{} is not a file",
+                path.display()
+            ))));
         }
         let encoded: String =
             path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
@@ -104,13 +107,13 @@ impl Reader {
         if is_new(&db, path)? {
             return Ok(None);
         }
-        Ok(Some(query(Rows(&db), Here { boot: &self.boot, now: now(&self.world) })?))
+        Ok(Some(query(Rows(&db), LocalClient { boot: &self.boot, now: now(&self.world) })?))
     }
 }
 
-type Query<'q, T> = dyn Fn(Rows<'_>, Here<'_>) -> SqlResult<T> + 'q;
+type Query<'q, T> = dyn Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T> + 'q;
 
-impl Engine for Reader {
+impl Engine for ReadOnlyEngine {
     fn capabilities(&self) -> Capabilities {
         Capabilities { permits: true, ..Capabilities::with_queue(NAME, Reach::Host) }
     }
@@ -121,11 +124,13 @@ impl Engine for Reader {
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
         let free = Inspection::free(resource.clone());
-        self.answer(deadline, free, move |rows, here| view::inspect(rows, here, resource.clone()))
+        self.spawn_query(deadline, free, move |rows, local| {
+            view::inspect(rows, local, resource.clone())
+        })
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
-        self.answer(deadline, Vec::new(), view::list)
+        self.spawn_query(deadline, Vec::new(), view::list)
     }
 
     fn close(&self) -> Answer<()> {

@@ -8,63 +8,63 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// A row from another boot expires after its TTL plus 1 % for drift, plus this for coarse clocks.
-const WATCH_MARGIN_NS: i64 = 2_000_000;
+const EXPIRY_MARGIN_NS: i64 = 2_000_000;
 
 /// An instant or a duration in nanoseconds.
 pub(super) type Nanos = i64;
 
 /// The boot whose clock wrote a row, and since when another boot has seen the row unchanged.
 #[derive(Clone, Debug)]
-pub(super) struct Mark {
+pub(super) struct RowOrigin {
     boot: String,
     version: i64,
-    watch: Option<(String, Nanos, i64)>,
+    first_seen: Option<(String, Nanos, i64)>,
 }
 
 /// The remaining time of a row; zero or less if it has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Left {
+pub(super) enum Remaining {
     /// The exact time, for a row from this boot.
-    Ours(Nanos),
+    Local(Nanos),
     /// An upper bound, for a row from another boot that this boot has seen unchanged for a while.
     Foreign(Nanos),
     /// An upper bound, for a row from another boot whose current version this boot has not seen.
     Unseen(Nanos),
 }
 
-impl Left {
+impl Remaining {
     pub(super) fn nanos(self) -> Nanos {
         match self {
-            Left::Ours(left) | Left::Foreign(left) | Left::Unseen(left) => left,
+            Remaining::Local(nanos) | Remaining::Foreign(nanos) | Remaining::Unseen(nanos) => nanos,
         }
     }
 
-    pub(super) fn has_ended(self) -> bool {
+    pub(super) fn is_expired(self) -> bool {
         self.nanos() <= 0
     }
 }
 
-impl Mark {
+impl RowOrigin {
     /// Returns the remaining time of a row whose owner last gave it `ttl`. Another boot's clock
     /// does not show how much time has passed, so its rows expire only after they were seen
     /// unchanged for their full TTL.
-    fn left(&self, ends: Nanos, span: Nanos, here: Here<'_>) -> Left {
-        if self.is_of(here) {
-            return Left::Ours(ends - here.now);
+    fn remaining(&self, expires_at: Nanos, ttl: Nanos, local: LocalClient<'_>) -> Remaining {
+        if self.is_from(local) {
+            return Remaining::Local(expires_at - local.now);
         }
-        let full = span.saturating_add(span / 100).saturating_add(WATCH_MARGIN_NS);
-        match &self.watch {
-            Some((boot, since, version)) if boot == here.boot && *version == self.version => {
-                Left::Foreign(since.saturating_add(full) - here.now)
+        let padded_ttl = ttl.saturating_add(ttl / 100).saturating_add(EXPIRY_MARGIN_NS);
+        match &self.first_seen {
+            Some((boot, since, version)) if boot == local.boot && *version == self.version => {
+                Remaining::Foreign(since.saturating_add(padded_ttl) - local.now)
             }
-            _ => Left::Unseen(full),
+            _ => Remaining::Unseen(padded_ttl),
         }
     }
 }
 
 /// The clock of the client that runs a transaction.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Here<'a> {
+pub(super) struct LocalClient<'a> {
     /// Identifies the boot and the time namespace.
     pub(super) boot: &'a str,
     /// The instant of the transaction.
@@ -77,7 +77,7 @@ const STATES: [HoldState; 4] =
 
 /// A row of the table `holder`.
 #[derive(Clone, Debug)]
-pub(super) struct Holder {
+pub(super) struct HolderRow {
     pub(super) resource: String,
     /// The token of the first grant, by which holders are ordered.
     pub(super) rank: Token,
@@ -88,51 +88,51 @@ pub(super) struct Holder {
     pub(super) state: HoldState,
     pub(super) since: Nanos,
     /// When the lease expires. The row expires `lock_delay` later.
-    pub(super) ends: Nanos,
-    pub(super) span: Nanos,
-    pub(super) delay: Nanos,
-    pub(super) mark: Mark,
-    pub(super) about: String,
+    pub(super) expires_at: Nanos,
+    pub(super) ttl: Nanos,
+    pub(super) lock_delay: Nanos,
+    pub(super) origin: RowOrigin,
+    pub(super) client_info: String,
 }
 
-impl Holder {
+impl HolderRow {
     /// Returns the remaining time of the lease plus the lock delay.
-    pub(super) fn record_left(&self, here: Here<'_>) -> Left {
-        self.mark.left(
-            self.ends.saturating_add(self.delay),
-            self.span.saturating_add(self.delay),
-            here,
+    pub(super) fn row_remaining(&self, local: LocalClient<'_>) -> Remaining {
+        self.origin.remaining(
+            self.expires_at.saturating_add(self.lock_delay),
+            self.ttl.saturating_add(self.lock_delay),
+            local,
         )
     }
 
-    pub(super) fn lease_left(&self, here: Here<'_>) -> Left {
-        self.mark.left(self.ends, self.span, here)
+    pub(super) fn lease_remaining(&self, local: LocalClient<'_>) -> Remaining {
+        self.origin.remaining(self.expires_at, self.ttl, local)
     }
 
-    fn read(row: &Row<'_>) -> Result<Holder> {
+    fn from_row(row: &Row<'_>) -> Result<HolderRow> {
         let state: i64 = row.get(6)?;
         let state = usize::try_from(state).ok().and_then(|state| STATES.get(state).copied());
-        Ok(Holder {
+        Ok(HolderRow {
             resource: row.get(0)?,
-            rank: token(row, 1)?,
-            token: token(row, 2)?,
-            claim: parsed(row, 3)?,
+            rank: read_token(row, 1)?,
+            token: read_token(row, 2)?,
+            claim: parse_column(row, 3)?,
             permits: row.get(4)?,
             capacity: row.get(5)?,
-            state: state.ok_or_else(|| damaged(6, Type::Integer))?,
+            state: state.ok_or_else(|| corrupt_column(6, Type::Integer))?,
             since: row.get(7)?,
-            ends: row.get(8)?,
-            span: row.get(9)?,
-            delay: row.get(10)?,
-            mark: mark(row, 11)?,
-            about: row.get(16)?,
+            expires_at: row.get(8)?,
+            ttl: row.get(9)?,
+            lock_delay: row.get(10)?,
+            origin: read_origin(row, 11)?,
+            client_info: row.get(16)?,
         })
     }
 }
 
 /// A row of the table `waiter`.
 #[derive(Clone, Debug)]
-pub(super) struct Waiter {
+pub(super) struct WaiterRow {
     pub(super) resource: String,
     pub(super) arrival: i64,
     pub(super) claim: ClaimId,
@@ -141,20 +141,20 @@ pub(super) struct Waiter {
     /// True if earlier versions must take this for a claim for all permits: see
     /// [`Record::hides_note`](leasehold_core::table::Record::hides_note).
     pub(super) is_hidden: bool,
-    pub(super) ask: ReqNo,
+    pub(super) request_no: ReqNo,
     pub(super) since: Nanos,
-    pub(super) ends: Nanos,
-    pub(super) span: Nanos,
+    pub(super) expires_at: Nanos,
+    pub(super) ttl: Nanos,
     /// A waiter with less than this time remaining is not granted the lock.
     pub(super) margin: Nanos,
-    pub(super) delay: Nanos,
-    pub(super) mark: Mark,
-    pub(super) about: String,
+    pub(super) lock_delay: Nanos,
+    pub(super) origin: RowOrigin,
+    pub(super) client_info: String,
 }
 
-impl Waiter {
-    pub(super) fn left(&self, here: Here<'_>) -> Left {
-        self.mark.left(self.ends, self.span, here)
+impl WaiterRow {
+    pub(super) fn remaining(&self, local: LocalClient<'_>) -> Remaining {
+        self.origin.remaining(self.expires_at, self.ttl, local)
     }
 
     /// Returns the `permits` column. A hidden row has the capacity added: earlier versions read
@@ -163,24 +163,24 @@ impl Waiter {
         self.permits.checked_add(self.capacity).filter(|_| self.is_hidden).unwrap_or(self.permits)
     }
 
-    fn read(row: &Row<'_>) -> Result<Waiter> {
+    fn from_row(row: &Row<'_>) -> Result<WaiterRow> {
         let (permits, capacity): (u32, u32) = (row.get(3)?, row.get(4)?);
         let is_hidden = permits > capacity;
-        Ok(Waiter {
+        Ok(WaiterRow {
             resource: row.get(0)?,
             arrival: row.get(1)?,
-            claim: parsed(row, 2)?,
+            claim: parse_column(row, 2)?,
             permits: if is_hidden { permits - capacity } else { permits },
             capacity,
             is_hidden,
-            ask: ReqNo(row.get(5)?),
+            request_no: ReqNo(row.get(5)?),
             since: row.get(6)?,
-            ends: row.get(7)?,
-            span: row.get(8)?,
+            expires_at: row.get(7)?,
+            ttl: row.get(8)?,
             margin: row.get(9)?,
-            delay: row.get(10)?,
-            mark: mark(row, 11)?,
-            about: row.get(16)?,
+            lock_delay: row.get(10)?,
+            origin: read_origin(row, 11)?,
+            client_info: row.get(16)?,
         })
     }
 }
@@ -190,31 +190,31 @@ impl Waiter {
 pub(super) struct Rows<'c>(pub(super) &'c Connection);
 
 impl Rows<'_> {
-    pub(super) fn holders(self, resource: &str) -> Result<Vec<Holder>> {
+    pub(super) fn holders(self, resource: &str) -> Result<Vec<HolderRow>> {
         self.prepare(include_str!("sql/holders.sql"))?
-            .query_map([resource], Holder::read)?
+            .query_map([resource], HolderRow::from_row)?
             .collect()
     }
 
-    pub(super) fn holders_after(self, after: (&str, i64), limit: u32) -> Result<Vec<Holder>> {
+    pub(super) fn holders_after(self, after: (&str, i64), limit: u32) -> Result<Vec<HolderRow>> {
         let mut statement = self.prepare(include_str!("sql/holders_after.sql"))?;
-        statement.query_map(params![after.0, after.1, limit], Holder::read)?.collect()
+        statement.query_map(params![after.0, after.1, limit], HolderRow::from_row)?.collect()
     }
 
-    pub(super) fn waiters_after(self, after: (&str, i64), limit: u32) -> Result<Vec<Waiter>> {
+    pub(super) fn waiters_after(self, after: (&str, i64), limit: u32) -> Result<Vec<WaiterRow>> {
         let mut statement = self.prepare(include_str!("sql/waiters_after.sql"))?;
-        statement.query_map(params![after.0, after.1, limit], Waiter::read)?.collect()
+        statement.query_map(params![after.0, after.1, limit], WaiterRow::from_row)?.collect()
     }
 
-    pub(super) fn first_waiters(self, resource: &str, limit: u32) -> Result<Vec<Waiter>> {
+    pub(super) fn first_waiters(self, resource: &str, limit: u32) -> Result<Vec<WaiterRow>> {
         self.prepare(include_str!("sql/waiters.sql"))?
-            .query_map(params![resource, limit], Waiter::read)?
+            .query_map(params![resource, limit], WaiterRow::from_row)?
             .collect()
     }
 
-    pub(super) fn waiter_of(self, resource: &str, claim: ClaimId) -> Result<Option<Waiter>> {
+    pub(super) fn find_waiter(self, resource: &str, claim: ClaimId) -> Result<Option<WaiterRow>> {
         self.prepare(include_str!("sql/waiter_of.sql"))?
-            .query_row(params![resource, claim.to_string()], Waiter::read)
+            .query_row(params![resource, claim.to_string()], WaiterRow::from_row)
             .optional()
     }
 
@@ -227,9 +227,9 @@ impl Rows<'_> {
         let last: i64 = self
             .prepare(include_str!("sql/last_token.sql"))?
             .query_row([floor], |row| row.get(0))?;
-        let is_sound = |last: &u64| *last < Token::MAX_COUNTER - u64::from(u32::MAX);
-        let last = u64::try_from(last).ok().filter(is_sound);
-        last.ok_or_else(|| damaged(0, Type::Integer))
+        let is_valid = |last: &u64| *last < Token::MAX_COUNTER - u64::from(u32::MAX);
+        let last = u64::try_from(last).ok().filter(is_valid);
+        last.ok_or_else(|| corrupt_column(0, Type::Integer))
     }
 
     pub(super) fn set_last_token(self, last: u64) -> Result<()> {
@@ -237,7 +237,7 @@ impl Rows<'_> {
     }
 
     /// Inserts a holder whose rank is its token.
-    pub(super) fn insert_holder(self, row: &Holder) -> Result<()> {
+    pub(super) fn insert_holder(self, row: &HolderRow) -> Result<()> {
         self.run(
             include_str!("sql/insert_holder.sql"),
             params![
@@ -247,16 +247,16 @@ impl Rows<'_> {
                 row.permits,
                 row.capacity,
                 row.since,
-                row.ends,
-                row.span,
-                row.delay,
-                row.mark.boot,
-                row.about
+                row.expires_at,
+                row.ttl,
+                row.lock_delay,
+                row.origin.boot,
+                row.client_info
             ],
         )
     }
 
-    pub(super) fn update_holder(self, row: &Holder) -> Result<()> {
+    pub(super) fn update_holder(self, row: &HolderRow) -> Result<()> {
         let state = STATES.iter().zip(0i64..).find(|(state, _)| **state == row.state);
         let values = params![
             row.resource,
@@ -265,18 +265,18 @@ impl Rows<'_> {
             row.permits,
             row.capacity,
             state.map(|(_, number)| number),
-            row.ends,
-            row.span,
-            row.delay
+            row.expires_at,
+            row.ttl,
+            row.lock_delay
         ];
         self.run(include_str!("sql/update_holder.sql"), values)
     }
 
-    pub(super) fn delete_holder(self, row: &Holder) -> Result<()> {
+    pub(super) fn delete_holder(self, row: &HolderRow) -> Result<()> {
         self.run(include_str!("sql/delete_holder.sql"), params![row.resource, row.rank.as_i64()])
     }
 
-    pub(super) fn insert_waiter(self, row: &Waiter) -> Result<()> {
+    pub(super) fn insert_waiter(self, row: &WaiterRow) -> Result<()> {
         self.run(
             include_str!("sql/insert_waiter.sql"),
             params![
@@ -285,51 +285,52 @@ impl Rows<'_> {
                 row.claim.to_string(),
                 row.stored_permits(),
                 row.capacity,
-                row.ask.0,
+                row.request_no.0,
                 row.since,
-                row.ends,
-                row.span,
+                row.expires_at,
+                row.ttl,
                 row.margin,
-                row.delay,
-                row.mark.boot,
-                row.about
+                row.lock_delay,
+                row.origin.boot,
+                row.client_info
             ],
         )
     }
 
-    pub(super) fn update_waiter(self, row: &Waiter) -> Result<()> {
-        let place = params![
+    pub(super) fn update_waiter(self, row: &WaiterRow) -> Result<()> {
+        let values = params![
             row.resource,
             row.arrival,
-            row.ask.0,
-            row.ends,
-            row.span,
+            row.request_no.0,
+            row.expires_at,
+            row.ttl,
             row.margin,
-            row.delay
+            row.lock_delay
         ];
-        self.run(include_str!("sql/update_waiter.sql"), place)
+        self.run(include_str!("sql/update_waiter.sql"), values)
     }
 
-    pub(super) fn hide_waiter(self, row: &Waiter, is_hidden: bool) -> Result<()> {
-        let permits = Waiter { is_hidden, ..row.clone() }.stored_permits();
+    pub(super) fn hide_waiter(self, row: &WaiterRow, is_hidden: bool) -> Result<()> {
+        let permits = WaiterRow { is_hidden, ..row.clone() }.stored_permits();
         self.run(
             include_str!("sql/set_waiter_permits.sql"),
             params![row.resource, row.arrival, permits],
         )
     }
 
-    pub(super) fn delete_waiter(self, row: &Waiter) -> Result<()> {
+    pub(super) fn delete_waiter(self, row: &WaiterRow) -> Result<()> {
         self.run(include_str!("sql/delete_waiter.sql"), params![row.resource, row.arrival])
     }
 
-    pub(super) fn watch_holder(self, row: &Holder, here: Here<'_>) -> Result<()> {
-        let seen = params![row.resource, row.rank.as_i64(), here.boot, here.now, row.mark.version];
-        self.run(include_str!("sql/watch_holder.sql"), seen)
+    pub(super) fn mark_holder_seen(self, row: &HolderRow, local: LocalClient<'_>) -> Result<()> {
+        let values =
+            params![row.resource, row.rank.as_i64(), local.boot, local.now, row.origin.version];
+        self.run(include_str!("sql/watch_holder.sql"), values)
     }
 
-    pub(super) fn watch_waiter(self, row: &Waiter, here: Here<'_>) -> Result<()> {
-        let seen = params![row.resource, row.arrival, here.boot, here.now, row.mark.version];
-        self.run(include_str!("sql/watch_waiter.sql"), seen)
+    pub(super) fn mark_waiter_seen(self, row: &WaiterRow, local: LocalClient<'_>) -> Result<()> {
+        let values = params![row.resource, row.arrival, local.boot, local.now, row.origin.version];
+        self.run(include_str!("sql/watch_waiter.sql"), values)
     }
 
     fn prepare(&self, sql: &str) -> Result<CachedStatement<'_>> {
@@ -341,55 +342,55 @@ impl Rows<'_> {
     }
 }
 
-impl Mark {
-    pub(super) fn ours(here: Here<'_>) -> Mark {
-        Mark { boot: here.boot.into(), version: 0, watch: None }
+impl RowOrigin {
+    pub(super) fn written_by(local: LocalClient<'_>) -> RowOrigin {
+        RowOrigin { boot: local.boot.into(), version: 0, first_seen: None }
     }
 
-    pub(super) fn is_of(&self, here: Here<'_>) -> bool {
-        self.boot == here.boot
+    pub(super) fn is_from(&self, local: LocalClient<'_>) -> bool {
+        self.boot == local.boot
     }
 }
 
-pub(super) fn nanos(span: Duration) -> Nanos {
+pub(super) fn to_nanos(duration: Duration) -> Nanos {
     // A quarter of the range, so that the sum of an instant and two durations cannot overflow.
-    Nanos::try_from(span.as_nanos()).unwrap_or(Nanos::MAX).min(Nanos::MAX / 4)
+    Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX).min(Nanos::MAX / 4)
 }
 
 /// Negative values become zero.
-pub(super) fn span(nanos: Nanos) -> Duration {
+pub(super) fn to_duration(nanos: Nanos) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
 
-pub(super) fn instant(nanos: Nanos) -> Instant {
-    Instant::from_nanos(0) + span(nanos)
+pub(super) fn to_instant(nanos: Nanos) -> Instant {
+    Instant::from_nanos(0) + to_duration(nanos)
 }
 
-pub(super) fn until(instant: Instant) -> Nanos {
-    nanos(instant.since(Instant::from_nanos(0)))
+pub(super) fn instant_nanos(instant: Instant) -> Nanos {
+    to_nanos(instant.since(Instant::from_nanos(0)))
 }
 
-fn mark(row: &Row<'_>, at: usize) -> Result<Mark> {
-    let watch: (Option<String>, Option<Nanos>, Option<i64>) =
-        (row.get(at + 2)?, row.get(at + 3)?, row.get(at + 4)?);
-    let watch = match watch {
+fn read_origin(row: &Row<'_>, column: usize) -> Result<RowOrigin> {
+    let first_seen: (Option<String>, Option<Nanos>, Option<i64>) =
+        (row.get(column + 2)?, row.get(column + 3)?, row.get(column + 4)?);
+    let first_seen = match first_seen {
         (Some(boot), Some(since), Some(version)) => Some((boot, since, version)),
         _ => None,
     };
-    Ok(Mark { boot: row.get(at)?, version: row.get(at + 1)?, watch })
+    Ok(RowOrigin { boot: row.get(column)?, version: row.get(column + 1)?, first_seen })
 }
 
-fn token(row: &Row<'_>, at: usize) -> Result<Token> {
-    let number: i64 = row.get(at)?;
+fn read_token(row: &Row<'_>, column: usize) -> Result<Token> {
+    let number: i64 = row.get(column)?;
     let number = u64::try_from(number).unwrap_or(0);
-    Token::new(0, number).ok_or_else(|| damaged(at, Type::Integer))
+    Token::new(0, number).ok_or_else(|| corrupt_column(column, Type::Integer))
 }
 
-fn parsed<T: FromStr>(row: &Row<'_>, at: usize) -> Result<T> {
-    row.get_ref(at)?.as_str()?.parse().map_err(|_| damaged(at, Type::Text))
+fn parse_column<T: FromStr>(row: &Row<'_>, column: usize) -> Result<T> {
+    row.get_ref(column)?.as_str()?.parse().map_err(|_| corrupt_column(column, Type::Text))
 }
 
-fn damaged(at: usize, kind: Type) -> rusqlite::Error {
-    let why = "a row contains an invalid value";
-    rusqlite::Error::FromSqlConversionFailure(at, kind, why.into())
+fn corrupt_column(column: usize, kind: Type) -> rusqlite::Error {
+    let message = "a row contains an invalid value";
+    rusqlite::Error::FromSqlConversionFailure(column, kind, message.into())
 }

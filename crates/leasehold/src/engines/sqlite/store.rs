@@ -1,9 +1,9 @@
 //! The connection to a lock database: opening, checking, and one transaction for each operation.
 
 use super::config::Config;
-use super::file::{Files, Identity, io_error};
+use super::file::{FileIds, Files, io_error};
 use super::record::Transaction;
-use super::rows::{Here, Nanos, Rows, until};
+use super::rows::{LocalClient, Nanos, Rows, instant_nanos};
 use super::sweep::Sweep;
 use crate::engine::Context;
 use crate::engine::labels::Labels;
@@ -24,13 +24,13 @@ pub const APPLICATION_ID: i32 = 0x4C73_6864;
 pub const SCHEMA: i32 = 1;
 
 /// How often a transaction restarts on a file that has just been replaced.
-const REPLACEMENTS: u32 = 3;
+const MAX_REOPENS: u32 = 3;
 
 /// How long opening waits for other processes' transactions.
-const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits briefly for other processes. Fails if the caller's deadline has passed.
-pub(super) type Pause<'p> = &'p mut dyn FnMut() -> Result<(), Error>;
+pub(super) type BackOff<'p> = &'p mut dyn FnMut() -> Result<(), Error>;
 
 /// One client's access to one lock database.
 #[derive(Debug)]
@@ -38,28 +38,28 @@ pub(super) struct Store {
     config: Config,
     world: World,
     boot: String,
-    about: String,
+    client_info: String,
     labels: Labels,
     sweep: Sweep,
-    open: Option<Open>,
+    database: Option<OpenDatabase>,
     replaced: bool,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenDatabase {
     db: Connection,
     files: Files,
-    identity: Identity,
+    file_ids: FileIds,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+enum TransactionMode {
     Read,
     Write,
 }
 
 /// Why an attempt at a transaction failed.
-enum Setback {
+enum AttemptError {
     /// Another process has the database locked.
     Busy,
     /// The path points to a different file than the open one.
@@ -69,28 +69,28 @@ enum Setback {
 }
 
 /// The error for a host that cannot distinguish its leases from those before a reboot.
-pub(super) fn unknown_boot(error: std::io::Error) -> Error {
-    let why = "the system does not provide a boot id; on Linux it does in /proc";
-    Error::unsupported(why).caused_by(error)
+pub(super) fn unknown_boot_error(error: std::io::Error) -> Error {
+    let message = "the system does not provide a boot id; on Linux it does in /proc";
+    Error::unsupported(message).caused_by(error)
 }
 
 impl Store {
     /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
-        let boot = world::boot_id().map_err(unknown_boot)?;
-        let about =
+        let boot = world::boot_id().map_err(unknown_boot_error)?;
+        let client_info =
             serde_json::to_string(&context.about).expect("strings and a number are always JSON");
         let mut store = Store {
             config,
             world: context.world.clone(),
             boot,
-            about,
+            client_info,
             labels: context.events.labels().clone(),
             sweep: Sweep::default(),
-            open: None,
+            database: None,
             replaced: false,
         };
-        store.opened()?;
+        store.ensure_open()?;
         Ok(store)
     }
 
@@ -106,164 +106,172 @@ impl Store {
 
     pub(super) fn write<T>(
         &mut self,
-        pause: Pause<'_>,
-        verb: impl Fn(&Transaction<'_>) -> SqlResult<T>,
+        back_off: BackOff<'_>,
+        body: impl Fn(&Transaction<'_>) -> SqlResult<T>,
     ) -> Result<T, Error> {
         let wall = self.world.wall_micros().min(Token::MAX_COUNTER / 2);
         let wall_micros = i64::try_from(wall).expect("half of 2^53 is a positive i64");
         let sweep = &mut std::mem::take(&mut self.sweep);
-        let (about, labels) = (self.about.clone(), self.labels.clone());
-        let done = self.transact(Mode::Write, pause, &mut |rows, here| {
-            sweep.run(rows, here)?;
-            verb(&Transaction { rows, here, wall_micros, about: &about, labels: &labels })
+        let (client_info, labels) = (self.client_info.clone(), self.labels.clone());
+        let result = self.transact(TransactionMode::Write, back_off, &mut |rows, local| {
+            sweep.run(rows, local)?;
+            body(&Transaction {
+                rows,
+                local,
+                wall_micros,
+                client_info: &client_info,
+                labels: &labels,
+            })
         });
         self.sweep = std::mem::take(sweep);
-        done
+        result
     }
 
     pub(super) fn read<T>(
         &mut self,
-        pause: Pause<'_>,
-        verb: impl Fn(Rows<'_>, Here<'_>) -> SqlResult<T>,
+        back_off: BackOff<'_>,
+        body: impl Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T>,
     ) -> Result<T, Error> {
-        self.transact(Mode::Read, pause, &mut |rows, here| verb(rows, here))
+        self.transact(TransactionMode::Read, back_off, &mut |rows, local| body(rows, local))
     }
 
     fn transact<T>(
         &mut self,
-        mode: Mode,
-        pause: Pause<'_>,
-        body: &mut dyn FnMut(Rows<'_>, Here<'_>) -> SqlResult<T>,
+        mode: TransactionMode,
+        back_off: BackOff<'_>,
+        body: &mut dyn FnMut(Rows<'_>, LocalClient<'_>) -> SqlResult<T>,
     ) -> Result<T, Error> {
-        let mut replacements = 0;
+        let mut reopens = 0;
         loop {
             let (world, boot) = (self.world.clone(), self.boot.clone());
-            let here = || Here { boot: &boot, now: now(&world) };
-            match self.opened()?.attempt(mode, &here, body) {
+            let local = || LocalClient { boot: &boot, now: now(&world) };
+            match self.ensure_open()?.attempt(mode, &local, body) {
                 Ok(value) => return Ok(value),
-                Err(Setback::Busy) => pause()?,
-                Err(Setback::Replaced) => {
-                    self.forget();
+                Err(AttemptError::Busy) => back_off()?,
+                Err(AttemptError::Replaced) => {
+                    self.discard_connection();
                     self.replaced = true;
-                    replacements += 1;
-                    if replacements > REPLACEMENTS {
+                    reopens += 1;
+                    if reopens > MAX_REOPENS {
                         return Err(Error::unavailable("the lock database keeps being replaced"));
                     }
                 }
-                Err(Setback::Failed(error)) => return Err(error),
+                Err(AttemptError::Failed(error)) => return Err(error),
             }
         }
     }
 
-    fn opened(&mut self) -> Result<&mut Open, Error> {
-        if self.open.is_none() {
-            self.open = Some(Open::new(&self.config, &self.world)?);
+    fn ensure_open(&mut self) -> Result<&mut OpenDatabase, Error> {
+        if self.database.is_none() {
+            self.database = Some(OpenDatabase::new(&self.config, &self.world)?);
         }
-        Ok(self.open.as_mut().expect("opened above"))
+        Ok(self.database.as_mut().expect("opened above"))
     }
 
     /// Drops the connection to a file that the path no longer names.
-    fn forget(&mut self) {
-        if let Some(open) = self.open.take() {
+    fn discard_connection(&mut self) {
+        if let Some(database) = self.database.take() {
             // The last connection deletes the WAL by name, which may be the new database's by now.
-            open.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).ok();
+            database.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).ok();
         }
     }
 }
 
-impl Open {
-    fn new(config: &Config, world: &World) -> Result<Open, Error> {
+impl OpenDatabase {
+    fn new(config: &Config, world: &World) -> Result<OpenDatabase, Error> {
         let files = Files::prepare(config)?;
         let lock = files.lock_for_opening(world)?;
-        files.make(&lock)?;
-        let patience = world.now() + OPEN_PATIENCE;
+        files.create_if_missing(&lock)?;
+        let deadline = world.now() + OPEN_TIMEOUT;
         loop {
             match connect(&files.db) {
                 Ok(db) => {
-                    let Some(identity) = files.identity() else {
+                    let Some(file_ids) = files.file_ids() else {
                         return Err(Error::unavailable("the lock database vanished while opening"));
                     };
-                    return Ok(Open { db, files, identity });
+                    return Ok(OpenDatabase { db, files, file_ids });
                 }
-                Err(Refusal::Sql(error)) if is_busy(&error) && world.now() < patience => {
+                Err(OpenError::Sql(error)) if is_busy(&error) && world.now() < deadline => {
                     World::pause(Duration::from_millis(1))
                 }
-                Err(Refusal::Sql(error)) => return Err(sql_error(error, &files.db)),
-                Err(Refusal::Other(error)) => return Err(error),
+                Err(OpenError::Sql(error)) => return Err(sql_error(error, &files.db)),
+                Err(OpenError::Other(error)) => return Err(error),
             }
         }
     }
 
     fn attempt<'h, T>(
         &mut self,
-        mode: Mode,
-        here: &dyn Fn() -> Here<'h>,
-        body: &mut dyn FnMut(Rows<'_>, Here<'_>) -> SqlResult<T>,
-    ) -> Result<T, Setback> {
-        let begin = if mode == Mode::Write { "BEGIN IMMEDIATE" } else { "BEGIN" };
-        self.statement(begin).map_err(|error| self.setback(error))?;
+        mode: TransactionMode,
+        local: &dyn Fn() -> LocalClient<'h>,
+        body: &mut dyn FnMut(Rows<'_>, LocalClient<'_>) -> SqlResult<T>,
+    ) -> Result<T, AttemptError> {
+        let begin = if mode == TransactionMode::Write { "BEGIN IMMEDIATE" } else { "BEGIN" };
+        self.execute(begin).map_err(|error| self.classify(error))?;
         // Check inside the transaction, so that nothing is written to an already replaced file.
-        if self.files.identity() != Some(self.identity) {
+        if self.files.file_ids() != Some(self.file_ids) {
             self.roll_back();
-            return Err(Setback::Replaced);
+            return Err(AttemptError::Replaced);
         }
-        match body(Rows(&self.db), here()) {
+        match body(Rows(&self.db), local()) {
             Ok(value) => self.commit().map(|()| value),
             Err(error) => {
                 self.roll_back();
-                Err(self.setback(error))
+                Err(self.classify(error))
             }
         }
     }
 
-    fn commit(&self) -> Result<(), Setback> {
-        let Err(error) = self.statement("COMMIT") else { return Ok(()) };
+    fn commit(&self) -> Result<(), AttemptError> {
+        let Err(error) = self.execute("COMMIT") else { return Ok(()) };
         // If the transaction is still open, it was not committed. Otherwise the outcome is unknown.
-        let open = !self.db.is_autocommit();
+        let is_active = !self.db.is_autocommit();
         self.roll_back();
-        match self.setback(error) {
-            Setback::Failed(error) if !open => Err(Setback::Failed(error.maybe_done())),
-            setback => Err(setback),
+        match self.classify(error) {
+            AttemptError::Failed(error) if !is_active => {
+                Err(AttemptError::Failed(error.maybe_done()))
+            }
+            error => Err(error),
         }
     }
 
     fn roll_back(&self) {
         if !self.db.is_autocommit() {
             // It fails only if SQLite has rolled back by itself.
-            self.statement("ROLLBACK").ok();
+            self.execute("ROLLBACK").ok();
         }
     }
 
-    fn setback(&self, error: rusqlite::Error) -> Setback {
+    fn classify(&self, error: rusqlite::Error) -> AttemptError {
         if is_busy(&error) {
-            return Setback::Busy;
+            return AttemptError::Busy;
         }
-        if self.files.identity() != Some(self.identity) {
-            return Setback::Replaced;
+        if self.files.file_ids() != Some(self.file_ids) {
+            return AttemptError::Replaced;
         }
-        Setback::Failed(sql_error(error, &self.files.db))
+        AttemptError::Failed(sql_error(error, &self.files.db))
     }
 
-    fn statement(&self, sql: &str) -> SqlResult<()> {
+    fn execute(&self, sql: &str) -> SqlResult<()> {
         self.db.prepare_cached(sql)?.execute([]).map(|_| ())
     }
 }
 
 /// Why a file cannot be used as a lock database.
-pub(super) enum Refusal {
+pub(super) enum OpenError {
     Sql(rusqlite::Error),
     Other(Error),
 }
 
-impl From<rusqlite::Error> for Refusal {
-    fn from(error: rusqlite::Error) -> Refusal {
-        Refusal::Sql(error)
+impl From<rusqlite::Error> for OpenError {
+    fn from(error: rusqlite::Error) -> OpenError {
+        OpenError::Sql(error)
     }
 }
 
-fn connect(path: &Path) -> Result<Connection, Refusal> {
+fn connect(path: &Path) -> Result<Connection, OpenError> {
     // SQLite does not report that the process has reached its limit of open files.
-    World::check_files().map_err(|error| Refusal::Other(io_error(error, path)))?;
+    World::check_files().map_err(|error| OpenError::Other(io_error(error, path)))?;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let db = Connection::open_with_flags(path, flags)?;
     // SQLite's busy handler backs off up to 100 ms and starves clients that have waited long.
@@ -273,7 +281,7 @@ fn connect(path: &Path) -> Result<Connection, Refusal> {
     // whenever a value changes.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     if db.is_readonly("main")? {
-        return Err(Refusal::Other(Error::permission(format!(
+        return Err(OpenError::Other(Error::permission(format!(
             "the lock database {} is read-only",
             path.display()
         ))));
@@ -284,7 +292,7 @@ fn connect(path: &Path) -> Result<Connection, Refusal> {
     // boot is valid.
     db.pragma_update(None, "synchronous", "normal")?;
     if is_new {
-        make_tables(&db)?;
+        create_tables(&db)?;
     }
     // Opens the WAL and its index, so that their file ids can be recorded.
     db.query_row("SELECT token FROM counter", [], |_| Ok(()))?;
@@ -292,38 +300,38 @@ fn connect(path: &Path) -> Result<Connection, Refusal> {
 }
 
 /// True if the file is empty. Fails if it is not a lock database of this version.
-pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, Refusal> {
-    let refuse =
-        |message: &str| Refusal::Other(Error::config(format!("{} {message}", path.display())));
+pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, OpenError> {
+    let reject =
+        |message: &str| OpenError::Other(Error::config(format!("{} {message}", path.display())));
     let application: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
     let schema: i32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
     let tables: i64 = db.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
     match (application, schema) {
         (0, 0) if tables == 0 => Ok(true),
         (APPLICATION_ID, SCHEMA) => Ok(false),
-        (APPLICATION_ID, newer) if newer > SCHEMA => Err(refuse(&format!(
+        (APPLICATION_ID, newer) if newer > SCHEMA => Err(reject(&format!(
             "was written by a newer leasehold (schema {newer}, not {SCHEMA}): upgrade this one"
         ))),
-        (APPLICATION_ID, _) => Err(refuse("has a schema that was never released: move it away")),
-        _ => Err(refuse("is the database of another application: choose another path")),
+        (APPLICATION_ID, _) => Err(reject("has a schema that was never released: move it away")),
+        _ => Err(reject("is the database of another application: choose another path")),
     }
 }
 
-fn make_tables(db: &Connection) -> SqlResult<()> {
+fn create_tables(db: &Connection) -> SqlResult<()> {
     let schema = include_str!("sql/schema.sql");
-    let marks =
+    let pragmas =
         format!("PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {SCHEMA};");
-    let made = db.execute_batch(&format!("BEGIN IMMEDIATE;\n{schema}\n{marks}\nCOMMIT;"));
-    if made.is_err() && !db.is_autocommit() {
+    let result = db.execute_batch(&format!("BEGIN IMMEDIATE;\n{schema}\n{pragmas}\nCOMMIT;"));
+    if result.is_err() && !db.is_autocommit() {
         db.execute_batch("ROLLBACK").ok();
     }
-    made?;
+    result?;
     // Write the tables to the main file, in case the WAL gets lost.
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
 pub(super) fn now(world: &World) -> Nanos {
-    until(world.now())
+    instant_nanos(world.now())
 }
 
 pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
@@ -372,9 +380,9 @@ pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
 /// True if this error may come from a full disk, which SQLite does not always report as such.
 fn is_disk_full(code: ErrorCode, path: &Path) -> bool {
     // The WAL and its index need 36 KB initially.
-    const LEAST: u64 = 64 << 10;
+    const MIN_FREE_BYTES: u64 = 64 << 10;
     matches!(code, ErrorCode::SystemIoFailure | ErrorCode::CannotOpen)
-        && files::free_space(path).is_ok_and(|free| free.has_size && free.bytes < LEAST)
+        && files::free_space(path).is_ok_and(|free| free.has_size && free.bytes < MIN_FREE_BYTES)
 }
 
 fn is_accessible(path: &Path) -> bool {
@@ -393,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn each_error_of_sqlite_says_what_the_caller_can_do() {
+    fn sqlite_errors_map_to_error_kinds() {
         assert_eq!(kind(ffi::SQLITE_FULL), ErrorKind::Unavailable);
         assert_eq!(kind(ffi::SQLITE_IOERR), ErrorKind::Unavailable);
         assert_eq!(kind(ffi::SQLITE_BUSY), ErrorKind::Unavailable);
@@ -404,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_this_boot_has_a_name() {
+    fn boot_id_is_stable() {
         let name = world::boot_id().unwrap();
         assert_eq!(name, world::boot_id().unwrap());
         assert!(name.len() > 20, "{name}");

@@ -1,19 +1,19 @@
 //! Periodically removes the expired rows of resources that no client uses any more.
 
-use super::rows::{Here, Left, Nanos, Rows};
+use super::rows::{LocalClient, Nanos, Remaining, Rows};
 use rusqlite::Result;
 
 /// Applies to each table.
-const ROWS: u32 = 256;
+const ROWS_PER_SWEEP: u32 = 256;
 
-const EVERY: Nanos = 1_000_000_000;
+const SWEEP_INTERVAL_NS: Nanos = 1_000_000_000;
 
 /// Where and when this client's next sweep continues.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    due: Nanos,
-    holder: (String, i64),
-    waiter: (String, i64),
+    due_at: Nanos,
+    last_holder: (String, i64),
+    last_waiter: (String, i64),
 }
 
 impl Sweep {
@@ -22,41 +22,41 @@ impl Sweep {
     // Removing an expired row changes no result: operations that write remove such rows first, and
     // operations that read skip them. The sweep grants nothing; the next operation on that resource
     // does.
-    pub(super) fn run(&mut self, rows: Rows<'_>, here: Here<'_>) -> Result<()> {
-        if here.now < self.due {
+    pub(super) fn run(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
+        if local.now < self.due_at {
             return Ok(());
         }
-        self.due = here.now + EVERY;
-        let swept = self.holders(rows, here).and_then(|()| self.waiters(rows, here));
-        match swept {
+        self.due_at = local.now + SWEEP_INTERVAL_NS;
+        let result = self.sweep_holders(rows, local).and_then(|()| self.sweep_waiters(rows, local));
+        match result {
             // An unreadable row does not fail the transaction. Requests for its lock report it.
             Err(rusqlite::Error::FromSqlConversionFailure(..)) => Ok(()),
-            swept => swept,
+            result => result,
         }
     }
 
-    fn holders(&mut self, rows: Rows<'_>, here: Here<'_>) -> Result<()> {
-        let found = rows.holders_after((&self.holder.0, self.holder.1), ROWS)?;
-        self.holder =
-            found.last().map(|row| (row.resource.clone(), row.rank.as_i64())).unwrap_or_default();
-        for row in &found {
-            match row.record_left(here) {
-                left if left.has_ended() => rows.delete_holder(row)?,
-                Left::Unseen(_) => rows.watch_holder(row, here)?,
+    fn sweep_holders(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
+        let page = rows.holders_after((&self.last_holder.0, self.last_holder.1), ROWS_PER_SWEEP)?;
+        self.last_holder =
+            page.last().map(|row| (row.resource.clone(), row.rank.as_i64())).unwrap_or_default();
+        for row in &page {
+            match row.row_remaining(local) {
+                remaining if remaining.is_expired() => rows.delete_holder(row)?,
+                Remaining::Unseen(_) => rows.mark_holder_seen(row, local)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn waiters(&mut self, rows: Rows<'_>, here: Here<'_>) -> Result<()> {
-        let found = rows.waiters_after((&self.waiter.0, self.waiter.1), ROWS)?;
-        self.waiter =
-            found.last().map(|row| (row.resource.clone(), row.arrival)).unwrap_or_default();
-        for row in &found {
-            match row.left(here) {
-                left if left.has_ended() => rows.delete_waiter(row)?,
-                Left::Unseen(_) => rows.watch_waiter(row, here)?,
+    fn sweep_waiters(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
+        let page = rows.waiters_after((&self.last_waiter.0, self.last_waiter.1), ROWS_PER_SWEEP)?;
+        self.last_waiter =
+            page.last().map(|row| (row.resource.clone(), row.arrival)).unwrap_or_default();
+        for row in &page {
+            match row.remaining(local) {
+                remaining if remaining.is_expired() => rows.delete_waiter(row)?,
+                Remaining::Unseen(_) => rows.mark_waiter_seen(row, local)?,
                 _ => {}
             }
         }

@@ -15,29 +15,29 @@ use tokio::sync::oneshot;
 
 /// The directory of all clients' sockets.
 #[derive(Debug)]
-pub(super) struct Post {
+pub(super) struct WakeDir {
     path: PathBuf,
     sockets: SocketDir,
 }
 
 /// A client's own socket, which is removed on drop.
 #[derive(Debug)]
-pub(super) struct Mailbox {
+pub(super) struct WakeSocket {
     path: PathBuf,
     _name: SocketName,
     _stop: oneshot::Sender<()>,
 }
 
-impl Post {
+impl WakeDir {
     /// Opens the directory, and removes the sockets that killed processes left in it.
-    pub(super) fn open(directory: &Path) -> Result<Post, Error> {
+    pub(super) fn open(directory: &Path) -> Result<WakeDir, Error> {
         let sockets = SocketDir::open(directory).map_err(|error| io_error(error, directory))?;
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        for client in names.filter_map(|name| client_of(&name)) {
+        for client in names.filter_map(|name| parse_file_name(&name)) {
             sockets.remove_if_dead(&file_name(client));
         }
-        Ok(Post { path: directory.into(), sockets })
+        Ok(WakeDir { path: directory.into(), sockets })
     }
 
     /// Sends a message to a client of another process. A lost message costs its waiter one heartbeat.
@@ -46,31 +46,31 @@ impl Post {
     }
 
     /// Opens a client's socket. Its messages go to `events`.
-    pub(super) fn mailbox(
+    pub(super) fn listen(
         &self,
         client: u64,
         world: &World,
         events: EventSender,
-    ) -> Result<Mailbox, Error> {
+    ) -> Result<WakeSocket, Error> {
         let path = self.path.join(file_name(client));
         let (name, datagrams) =
             self.sockets.bind(&file_name(client)).map_err(|error| io_error(error, &path))?;
         let (stop, stopped) = oneshot::channel();
-        let pass_on = move |message: &[u8]| {
+        let forward = move |message: &[u8]| {
             if let Some(event) = decode(message) {
                 events.send(event);
             }
         };
         world.spawn(async move {
-            select(pin!(datagrams.receive(pass_on)), stopped).await;
+            select(pin!(datagrams.receive(forward)), stopped).await;
         });
-        Ok(Mailbox { path, _name: name, _stop: stop })
+        Ok(WakeSocket { path, _name: name, _stop: stop })
     }
 }
 
-impl Mailbox {
+impl WakeSocket {
     /// True while other clients can find this socket by its name.
-    pub(super) fn is_found(&self) -> bool {
+    pub(super) fn exists(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok()
     }
 }
@@ -88,8 +88,13 @@ impl From<Push> for Event {
 /// `1 granted CLAIM REQUEST_NO TOKEN`, `1 revoked CLAIM` or `1 again CLAIM`.
 fn encode(push: Push) -> String {
     match push {
-        Push::Granted(Grant { claim, token, bound: LeaseSpan::FromClaim(ReqNo(ask)), .. }) => {
-            format!("1 granted {claim} {ask} {token}")
+        Push::Granted(Grant {
+            claim,
+            token,
+            bound: LeaseSpan::FromClaim(ReqNo(request_no)),
+            ..
+        }) => {
+            format!("1 granted {claim} {request_no} {token}")
         }
         Push::Granted(Grant { claim, token, .. }) => format!("1 granted {claim} - {token}"),
         Push::Revoked(claim) => format!("1 revoked {claim}"),
@@ -98,13 +103,13 @@ fn encode(push: Push) -> String {
 }
 
 fn decode(message: &[u8]) -> Option<Event> {
-    let words: Vec<&str> = std::str::from_utf8(message).ok()?.split(' ').collect();
-    match words[..] {
-        ["1", "granted", claim, ask, token] => Some(Event::Granted(Grant {
+    let fields: Vec<&str> = std::str::from_utf8(message).ok()?.split(' ').collect();
+    match fields[..] {
+        ["1", "granted", claim, request_no, token] => Some(Event::Granted(Grant {
             claim: claim.parse().ok()?,
             token: Token::new(0, token.parse().ok()?)?,
             spare: 0,
-            bound: LeaseSpan::FromClaim(ReqNo(ask.parse().ok()?)),
+            bound: LeaseSpan::FromClaim(ReqNo(request_no.parse().ok()?)),
         })),
         ["1", "revoked", claim] => Some(Event::Revoked(claim.parse::<ClaimId>().ok()?)),
         ["1", "again", claim] => Some(Event::AskAgain(claim.parse::<ClaimId>().ok()?)),
@@ -116,7 +121,7 @@ fn file_name(client: u64) -> String {
     format!("{client:016x}.sock")
 }
 
-fn client_of(name: &str) -> Option<u64> {
+fn parse_file_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".sock").filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()
 }
@@ -126,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_back_as_it_was_sent() {
+    fn message_round_trips() {
         let claim = ClaimId::new(1, 2);
         let grant = Grant {
             claim,
@@ -134,16 +139,16 @@ mod tests {
             spare: 0,
             bound: LeaseSpan::FromClaim(ReqNo(9)),
         };
-        let read = decode(encode(Push::Granted(grant)).as_bytes());
-        assert!(matches!(read, Some(Event::Granted(same)) if same == grant));
-        let read = decode(encode(Push::Revoked(claim)).as_bytes());
-        assert!(matches!(read, Some(Event::Revoked(same)) if same == claim));
-        let read = decode(encode(Push::AskAgain(claim)).as_bytes());
-        assert!(matches!(read, Some(Event::AskAgain(same)) if same == claim));
+        let event = decode(encode(Push::Granted(grant)).as_bytes());
+        assert!(matches!(event, Some(Event::Granted(decoded)) if decoded == grant));
+        let event = decode(encode(Push::Revoked(claim)).as_bytes());
+        assert!(matches!(event, Some(Event::Revoked(decoded)) if decoded == claim));
+        let event = decode(encode(Push::AskAgain(claim)).as_bytes());
+        assert!(matches!(event, Some(Event::AskAgain(decoded)) if decoded == claim));
     }
 
     #[test]
-    fn any_other_message_is_nothing() {
+    fn invalid_message_is_ignored() {
         let claim = ClaimId::new(1, 2);
         for text in [
             "",
@@ -159,9 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_is_named_after_its_client() {
+    fn socket_is_named_after_its_client() {
         assert_eq!(file_name(0xab), "00000000000000ab.sock");
-        assert_eq!(client_of("00000000000000ab.sock"), Some(0xab));
-        assert_eq!(client_of("open.lock"), None);
+        assert_eq!(parse_file_name("00000000000000ab.sock"), Some(0xab));
+        assert_eq!(parse_file_name("open.lock"), None);
     }
 }

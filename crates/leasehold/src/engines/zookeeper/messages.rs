@@ -1,6 +1,6 @@
 //! The ZooKeeper messages that locks need. Numbers are big-endian, and lengths come first.
 
-pub(super) mod operation {
+pub(super) mod opcode {
     pub const CREATE: i32 = 15;
     pub const DELETE: i32 = 2;
     pub const EXISTS: i32 = 3;
@@ -52,7 +52,7 @@ impl Message {
         message
     }
 
-    pub(super) fn with(mut self, other: &Message) -> Message {
+    pub(super) fn append(mut self, other: &Message) -> Message {
         self.0.extend(&other.0);
         self
     }
@@ -69,16 +69,16 @@ impl<'a> Reader<'a> {
         taken
     }
 
-    fn number<const N: usize>(&mut self) -> [u8; N] {
+    fn array<const N: usize>(&mut self) -> [u8; N] {
         self.take(N).try_into().unwrap_or([0; N])
     }
 
     pub(super) fn int(&mut self) -> i32 {
-        i32::from_be_bytes(self.number())
+        i32::from_be_bytes(self.array())
     }
 
     pub(super) fn long(&mut self) -> i64 {
-        i64::from_be_bytes(self.number())
+        i64::from_be_bytes(self.array())
     }
 
     pub(super) fn flag(&mut self) -> bool {
@@ -102,11 +102,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn stat(&mut self) -> Stat {
-        let (_created, written, _ctime, mtime) =
-            (self.long(), self.long(), self.long(), self.long());
+        let (_czxid, mzxid, _ctime, mtime) = (self.long(), self.long(), self.long(), self.long());
         let version = self.int();
         self.take(32);
-        Stat { written, mtime, version }
+        Stat { mzxid, mtime, version }
     }
 }
 
@@ -114,7 +113,7 @@ impl<'a> Reader<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stat {
     /// The transaction id of the last write; one counter for all nodes.
-    pub(super) written: i64,
+    pub(super) mzxid: i64,
     /// The leader's clock at that write, in milliseconds since 1970.
     pub(super) mtime: i64,
     /// Counts the writes of this node.
@@ -126,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_reads_as_it_was_written_and_a_short_one_harms_nothing() {
+    fn message_round_trips_and_truncation_is_harmless() {
         let message = Message::default().int(-7).long(1 << 40).flag(true).bytes("ä");
         let mut reader = Reader(&message.0);
         assert_eq!(
@@ -138,7 +137,7 @@ mod tests {
             (0, String::new(), Stat::default())
         );
         assert_eq!(Reader(&[0, 0, 0, 9, 65]).text(), "A");
-        let endless = Message::default().int(i32::MAX).bytes("a").bytes("b");
-        assert_eq!(Reader(&endless.0).texts(), ["a", "b"]);
+        let huge_count = Message::default().int(i32::MAX).bytes("a").bytes("b");
+        assert_eq!(Reader(&huge_count.0).texts(), ["a", "b"]);
     }
 }

@@ -25,10 +25,10 @@ use crate::world::{Unpoisoned, World};
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
-use messages::{Message, Reader, Stat, code, operation};
+use messages::{Message, Reader, Stat, code, opcode};
 use opener::{Connection, ZookeeperOpener};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use session::{ZooKeeperError, explain};
+use session::{ZooKeeperError, to_error};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub(crate) async fn connect_as(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
-    let opener = read(url, credentials, &context, claims.clone())
+    let opener = parse_url(url, credentials, &context, claims.clone())
         .map_err(|error| error.on(Zookeeper::NAME))?;
     let root = opener.root.clone();
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
@@ -71,21 +71,21 @@ pub(crate) async fn connect_as(
     Ok(RecordEngine::start(store, &context, claims))
 }
 
-fn read(
+fn parse_url(
     url: &str,
     credentials: CredentialSource,
     context: &Context,
     claims: Claims,
 ) -> Result<ZookeeperOpener, Error> {
-    let own = StoreUrl::parse(url, &["tls", "ca", "cert", "key"])?;
-    ZookeeperOpener::new(&own, credentials, context, claims)
+    let parsed = StoreUrl::parse(url, &["tls", "ca", "cert", "key"])?;
+    ZookeeperOpener::new(&parsed, credentials, context, claims)
 }
 
 /// Returns the servers and the root node of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let opener =
-        read(url, CredentialSource::default(), context, Claims::new(context.events.clone()))?;
+        parse_url(url, CredentialSource::default(), context, Claims::new(context.events.clone()))?;
     Ok(format!("{} {}", crate::engines::record::link::Opener::endpoint(&opener), opener.root))
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
 pub(crate) fn read_any(bytes: &[u8]) {
     use futures_util::FutureExt;
 
-    let _ = session::read(&mut &*bytes).now_or_never();
+    let _ = session::read_message(&mut &*bytes).now_or_never();
     let mut reader = Reader(bytes);
     let _ = (reader.flag(), reader.stat(), reader.texts(), reader.text());
     let _ = Reader(bytes).texts();
@@ -106,36 +106,36 @@ struct Zookeeper {
     root: String,
     world: World,
     leases: LeaseTracker,
-    versions: Mutex<HashMap<ResourceName, Version>>,
+    versions: Mutex<HashMap<ResourceName, CachedVersion>>,
     /// All lock names, as of the start of the last listing.
     names: Mutex<Vec<String>>,
 }
 
 /// The version of a node that this client last read or wrote.
 #[derive(Clone, Copy, Debug)]
-struct Version {
+struct CachedVersion {
     /// The engine's number for the last write.
     write: u64,
     /// The node's write count, which the server compares.
-    count: i32,
-    seen: Instant,
+    node_version: i32,
+    cached_at: Instant,
 }
 
 /// A cache miss costs one more round trip.
-const MOST_VERSIONS: usize = 10_000;
+const MAX_CACHED_VERSIONS: usize = 10_000;
 
 /// A node that was free for ten minutes may be deleted, and its version restarts at 0.
-const VERSION_LIFE: Duration = Duration::from_secs(300);
+const MAX_CACHE_AGE: Duration = Duration::from_secs(300);
 
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 
-const TOKENS: u64 = Tokens::PER_WRITE as u64;
+const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
 /// The characters that are escaped in node names. So no lock's node begins with a dot.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b':');
 
 fn write_number(stat: &Stat) -> u64 {
-    stat.written.cast_unsigned().saturating_mul(TOKENS)
+    stat.mzxid.cast_unsigned().saturating_mul(TOKENS_PER_WRITE)
 }
 
 fn leader_time(millis: i64) -> Instant {
@@ -147,59 +147,62 @@ impl Zookeeper {
         format!("{}/{}", self.root, utf8_percent_encode(name, ESCAPED))
     }
 
-    fn known(&self, name: &ResourceName) -> Option<Version> {
-        let known = self.versions.locked().get(name).copied();
-        known.filter(|known| self.world.now().since(known.seen) < VERSION_LIFE)
+    fn cached_version(&self, name: &ResourceName) -> Option<CachedVersion> {
+        let cached = self.versions.locked().get(name).copied();
+        cached.filter(|cached| self.world.now().since(cached.cached_at) < MAX_CACHE_AGE)
     }
 
-    fn remember(&self, name: &ResourceName, stat: &Stat) -> u64 {
-        let version =
-            Version { write: write_number(stat), count: stat.version, seen: self.world.now() };
+    fn cache_version(&self, name: &ResourceName, stat: &Stat) -> u64 {
+        let version = CachedVersion {
+            write: write_number(stat),
+            node_version: stat.version,
+            cached_at: self.world.now(),
+        };
         let mut versions = self.versions.locked();
-        if versions.len() >= MOST_VERSIONS {
+        if versions.len() >= MAX_CACHED_VERSIONS {
             versions.clear();
         }
         versions.insert(name.clone(), version);
         version.write
     }
 
-    fn stored(
+    fn to_stored(
         &self,
         name: &ResourceName,
         (text, stat): (String, Stat),
         connection: &Connection,
     ) -> Stored {
         let age = connection.clock.age(&stat, &self.world);
-        let (version, now) = (self.remember(name, &stat), leases::now(&self.world));
+        let (version, now) = (self.cache_version(name, &stat), leases::now(&self.world));
         let stored =
             Stored { version, token_base: version, time_base: now, now, text, blocker: None };
         // The server rounds its clock down to milliseconds.
-        let written = leader_time(stat.mtime.saturating_add(1));
-        let now = if age.is_zero() { leader_time(stat.mtime) } else { written + age };
+        let written_at = leader_time(stat.mtime.saturating_add(1));
+        let now = if age.is_zero() { leader_time(stat.mtime) } else { written_at + age };
         self.leases.measure_with_clock(
             name,
             stored,
-            StoreTimes { written: Some(written), now, likely_now: now },
+            StoreTimes { written: Some(written_at), now, likely_now: now },
         )
     }
 
     /// Converts the result of a read. A missing node is a free lock.
-    async fn found(
+    async fn on_read(
         &self,
         name: &ResourceName,
-        found: Result<(String, Stat), ZooKeeperError>,
+        node: Result<(String, Stat), ZooKeeperError>,
         connection: &Connection,
     ) -> Result<Stored, Error> {
-        match found {
-            Ok(found) => {
+        match node {
+            Ok(node) => {
                 connection.refresh_clock(&self.world).await?;
-                Ok(self.stored(name, found, connection))
+                Ok(self.to_stored(name, node, connection))
             }
-            Err(ZooKeeperError::Refused(code::NO_NODE)) => {
+            Err(ZooKeeperError::Rejected(code::NO_NODE)) => {
                 self.versions.locked().remove(name);
                 Ok(Stored::absent())
             }
-            Err(error) => Err(explain(error)),
+            Err(error) => Err(to_error(error)),
         }
     }
 
@@ -210,43 +213,44 @@ impl Zookeeper {
     async fn put(
         &self,
         name: &ResourceName,
-        count: i32,
+        version: i32,
         change: Change<'_>,
     ) -> Result<Write, Error> {
         let connection = self.link.session().await?;
-        let sent = leases::now(&self.world);
+        let sent_at = leases::now(&self.world);
         let inboxes = Notification::group_by_client(change.notifications).into_iter();
-        let mut writes: Vec<_> =
-            inboxes.map(|(client, text)| (opener::inbox(&self.root, client), text, -1)).collect();
+        let mut writes: Vec<_> = inboxes
+            .map(|(client, text)| (opener::inbox_path(&self.root, client), text, -1))
+            .collect();
         let text = self.leases.add_stamps(name, change.text);
-        let record = (self.path(name.as_str()), text.clone(), count);
-        let twice = count % 2 == 0 && !change.text.is_empty();
-        if twice {
+        let record = (self.path(name.as_str()), text.clone(), version);
+        let write_twice = version % 2 == 0 && !change.text.is_empty();
+        if write_twice {
             writes.push(record.clone());
         }
-        writes.push((record.0, record.1, count.wrapping_add(i32::from(twice))));
+        writes.push((record.0, record.1, version.wrapping_add(i32::from(write_twice))));
         let stat = loop {
-            let written = match &writes[..] {
-                [(path, data, count)] => {
-                    connection.session.write(path, data, *count).await.map_err(|error| (0, error))
+            let result = match &writes[..] {
+                [(path, data, version)] => {
+                    connection.session.write(path, data, *version).await.map_err(|error| (0, error))
                 }
                 _ => connection.session.write_all(&writes).await,
             };
-            match written {
+            match result {
                 Ok(stat) => break stat,
                 // That client has no session. It repeats its requests when it reconnects.
-                Err((which, ZooKeeperError::Refused(code::NO_NODE))) if writes[which].2 == -1 => {
-                    drop(writes.remove(which))
+                Err((index, ZooKeeperError::Rejected(code::NO_NODE))) if writes[index].2 == -1 => {
+                    drop(writes.remove(index))
                 }
-                Err((_, ZooKeeperError::Refused(code::BAD_VERSION | code::NO_NODE))) => {
+                Err((_, ZooKeeperError::Rejected(code::BAD_VERSION | code::NO_NODE))) => {
                     return self.load(name).await.map(Write::Conflict);
                 }
-                Err((_, error)) => return Err(explain(error)),
+                Err((_, error)) => return Err(to_error(error)),
             }
         };
         connection.clock.set(&stat, &self.world);
-        let write = self.remember(name, &stat);
-        self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent)));
+        let write = self.cache_version(name, &stat);
+        self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent_at)));
         Ok(Write::Done(write))
     }
 }
@@ -265,50 +269,52 @@ impl RecordStore for Zookeeper {
             // A session starts after the writes of earlier sessions, so a read misses none.
             return self.load(name).await.map(Write::Conflict);
         }
-        if let Some(Version { count, .. }) = self.known(name).filter(|known| known.count % 2 == 1) {
+        if let Some(CachedVersion { node_version: count, .. }) =
+            self.cached_version(name).filter(|cached| cached.node_version % 2 == 1)
+        {
             return self.put(name, count, change).await;
         }
         let connection = self.link.session().await?;
-        let (path, sent) = (self.path(name.as_str()), leases::now(&self.world));
-        let created = connection.session.create(&path, text, (&connection.rights, 0));
-        let (created, found) = join(created, connection.session.read(&path, false)).await;
+        let (path, sent_at) = (self.path(name.as_str()), leases::now(&self.world));
+        let created = connection.session.create(&path, text, (&connection.acl, 0));
+        let (created, node) = join(created, connection.session.read(&path, false)).await;
         match created {
             Ok(stat) => {
                 connection.clock.set(&stat, &self.world);
-                let write = self.remember(name, &stat);
-                self.leases.on_write(name, text, (write, sent));
+                let write = self.cache_version(name, &stat);
+                self.leases.on_write(name, text, (write, sent_at));
                 return Ok(Write::Done(write));
             }
-            Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
-            Err(error) => return Err(explain(error)),
+            Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {}
+            Err(error) => return Err(to_error(error)),
         }
-        match found {
+        match node {
             Ok((_, stat)) if stat.version % 2 == 1 => self.put(name, stat.version, change).await,
-            found => self.found(name, found, &connection).await.map(Write::Conflict),
+            node => self.on_read(name, node, &connection).await.map(Write::Conflict),
         }
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let read = |known: &Version| known.write == change.version;
-        if let Some(known) = self.known(name).filter(read) {
-            return self.put(name, known.count, change).await;
+        let is_current = |cached: &CachedVersion| cached.write == change.version;
+        if let Some(cached) = self.cached_version(name).filter(is_current) {
+            return self.put(name, cached.node_version, change).await;
         }
         let stored = self.load(name).await?;
-        match self.known(name).filter(read) {
-            Some(known) => self.put(name, known.count, change).await,
+        match self.cached_version(name).filter(is_current) {
+            Some(cached) => self.put(name, cached.node_version, change).await,
             None => Ok(Write::Conflict(stored)),
         }
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let connection = self.link.session().await?;
-        let found = connection.session.read(&self.path(name.as_str()), false).await;
-        self.found(name, found, &connection).await
+        let node = connection.session.read(&self.path(name.as_str()), false).await;
+        self.on_read(name, node, &connection).await
     }
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
         let connection = self.link.session().await?;
-        connection.session.watch(&self.path(name.as_str())).await.map_err(explain)
+        connection.session.watch(&self.path(name.as_str())).await.map_err(to_error)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
@@ -316,10 +322,10 @@ impl RecordStore for Zookeeper {
         let is_first = self.names.locked().is_empty();
         if after.is_empty() || is_first {
             let request = Message::default().bytes(&self.root).flag(false);
-            let reply = match connection.session.send(operation::CHILDREN, request).await {
+            let reply = match connection.session.send(opcode::CHILDREN, request).await {
                 // A read-only client does not create the root.
-                Err(ZooKeeperError::Refused(code::NO_NODE)) => return Ok(Vec::new()),
-                reply => reply.map_err(explain)?,
+                Err(ZooKeeperError::Rejected(code::NO_NODE)) => return Ok(Vec::new()),
+                reply => reply.map_err(to_error)?,
             };
             let children = Reader(&reply).texts().into_iter();
             let mut names: Vec<String> = children
@@ -334,20 +340,20 @@ impl RecordStore for Zookeeper {
         let page: Vec<String> = {
             let names = self.names.locked();
             let first = names.partition_point(|name| name.as_str() <= after);
-            names[first..].iter().take(PAGE).cloned().collect()
+            names[first..].iter().take(PAGE_SIZE).cloned().collect()
         };
-        let read =
+        let results =
             join_all(page.iter().map(|name| connection.session.read(&self.path(name), false)))
                 .await;
         connection.refresh_clock(&self.world).await?;
         let mut records = Vec::with_capacity(page.len());
-        for (name, found) in page.into_iter().zip(read) {
+        for (name, node) in page.into_iter().zip(results) {
             // Skip invalid names: no Leasehold client wrote them.
             let Ok(resource) = ResourceName::stored(&name) else { continue };
-            let stored = match found {
-                Ok(found) => self.stored(&resource, found, &connection),
-                Err(ZooKeeperError::Refused(code::NO_NODE)) => Stored::absent(),
-                Err(error) => return Err(explain(error)),
+            let stored = match node {
+                Ok(node) => self.to_stored(&resource, node, &connection),
+                Err(ZooKeeperError::Rejected(code::NO_NODE)) => Stored::absent(),
+                Err(error) => return Err(to_error(error)),
             };
             records.push((name, stored));
         }
@@ -356,12 +362,15 @@ impl RecordStore for Zookeeper {
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
         let removals = records.iter().map(|&(name, version)| async move {
-            let known = ResourceName::stored(name).ok().and_then(|name| self.known(&name));
-            let Some(known) = known.filter(|known| known.write == version) else { return Ok(()) };
-            let request = Message::default().bytes(self.path(name)).int(known.count);
-            match self.link.session().await?.session.send(operation::DELETE, request).await {
-                Ok(_) | Err(ZooKeeperError::Refused(code::NO_NODE | code::BAD_VERSION)) => Ok(()),
-                Err(error) => Err(explain(error)),
+            let cached =
+                ResourceName::stored(name).ok().and_then(|name| self.cached_version(&name));
+            let Some(cached) = cached.filter(|cached| cached.write == version) else {
+                return Ok(());
+            };
+            let request = Message::default().bytes(self.path(name)).int(cached.node_version);
+            match self.link.session().await?.session.send(opcode::DELETE, request).await {
+                Ok(_) | Err(ZooKeeperError::Rejected(code::NO_NODE | code::BAD_VERSION)) => Ok(()),
+                Err(error) => Err(to_error(error)),
             }
         });
         try_join_all(removals).await.map(drop)

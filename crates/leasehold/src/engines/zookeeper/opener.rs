@@ -1,7 +1,7 @@
 //! Opens sessions on the servers of a URL.
 
-use super::messages::{Message, Stat, code, operation};
-use super::session::{Session, ZooKeeperError, explain};
+use super::messages::{Message, Stat, code, opcode};
+use super::session::{Session, ZooKeeperError, to_error};
 use super::{leader_time, write_number};
 use crate::engine::Context;
 use crate::engines::record::link::{IoTask, Opener, drive};
@@ -24,26 +24,26 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 /// After this long without a write, a client fetches the leader's time again.
-const CLOCK_LIFE: Duration = Duration::from_secs(10);
+const MAX_CLOCK_AGE: Duration = Duration::from_secs(10);
 
 /// The most passwords that one session logs in with.
-const MOST_LOGINS: usize = 8;
+const MAX_LOGINS: usize = 8;
 
 /// A session, and the state that its requests need.
 pub(super) struct Connection {
     pub(super) session: Session,
     /// The ACL for new nodes.
-    pub(super) rights: Message,
-    pub(super) clock: Clock,
+    pub(super) acl: Message,
+    pub(super) clock: LeaderClock,
     /// `None` for a read-only client.
     inbox: Option<String>,
 }
 
 /// This client's last write, which carries the leader's time, and the local time of its reply.
 #[derive(Debug)]
-pub(super) struct Clock(Mutex<(Stat, Instant)>);
+pub(super) struct LeaderClock(Mutex<(Stat, Instant)>);
 
-impl Clock {
+impl LeaderClock {
     fn read(&self) -> (Stat, Instant) {
         *self.0.locked()
     }
@@ -53,24 +53,24 @@ impl Clock {
     }
 
     /// Returns a lower bound on the time since a node was written.
-    pub(super) fn age(&self, written: &Stat, world: &World) -> Duration {
-        let (last, seen) = self.read();
-        let passed = world.now().since(seen);
+    pub(super) fn age(&self, node: &Stat, world: &World) -> Duration {
+        let (last, received_at) = self.read();
+        let elapsed = world.now().since(received_at);
         // A fast local clock must not expire a lease early. The server rounds its clock down to
         // milliseconds.
-        let leader = leader_time(last.mtime) + passed.mul_f64(0.99);
-        let age = leader.since(leader_time(written.mtime.saturating_add(1)));
+        let leader_now = leader_time(last.mtime) + elapsed.mul_f64(0.99);
+        let age = leader_now.since(leader_time(node.mtime.saturating_add(1)));
         // The leader's clock may have been set back, but a write after ours is younger than ours.
-        if written.written > last.written { age.min(passed) } else { age }
+        if node.mzxid > last.mzxid { age.min(elapsed) } else { age }
     }
 }
 
 impl Connection {
     /// Fetches the leader's time if the last reading is too old.
     pub(super) async fn refresh_clock(&self, world: &World) -> Result<(), Error> {
-        if world.now().since(self.clock.read().1) > CLOCK_LIFE {
+        if world.now().since(self.clock.read().1) > MAX_CLOCK_AGE {
             let stat = match &self.inbox {
-                Some(inbox) => self.session.write(inbox, "", -1).await.map_err(explain)?,
+                Some(inbox) => self.session.write(inbox, "", -1).await.map_err(to_error)?,
                 None => local_time(world),
             };
             self.clock.set(&stat, world);
@@ -82,11 +82,11 @@ impl Connection {
 /// Only a write reveals the leader's clock, so a read-only client uses the host's. This affects
 /// what it displays, but no lease.
 fn local_time(world: &World) -> Stat {
-    Stat { written: i64::MAX, mtime: (world.wall_micros() / 1000).cast_signed(), version: 0 }
+    Stat { mzxid: i64::MAX, mtime: (world.wall_micros() / 1000).cast_signed(), version: 0 }
 }
 
 /// Returns the node in which a client receives its notifications.
-pub(super) fn inbox(root: &str, client: u64) -> String {
+pub(super) fn inbox_path(root: &str, client: u64) -> String {
     format!("{root}/.{client:016x}")
 }
 
@@ -98,7 +98,7 @@ pub(super) struct ZookeeperOpener {
     pub(super) root: String,
     client: u64,
     /// The newest transaction that this client has seen. A server that lacks it is not used.
-    latest: Arc<AtomicI64>,
+    last_zxid: Arc<AtomicI64>,
     claims: Claims,
     world: World,
     attempts: AtomicUsize,
@@ -109,27 +109,27 @@ pub(super) struct ZookeeperOpener {
 impl ZookeeperOpener {
     /// Validates the URL. Fails with `Config` if it is invalid.
     pub(super) fn new(
-        own: &StoreUrl,
+        url: &StoreUrl,
         credentials: CredentialSource,
         context: &Context,
         claims: Claims,
     ) -> Result<ZookeeperOpener, Error> {
-        let servers = Servers::from_url(own, 2181, credentials).ok_or_else(|| {
+        let servers = Servers::from_url(url, 2181, credentials).ok_or_else(|| {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
-        own.reject_unknown("tls, ca, cert and key")?;
+        url.reject_unknown("tls, ca, cert and key")?;
         if servers.path.split('/').skip(1).any(|node| ["", ".", ".."].contains(&node)) {
             return Err(Error::config(
                 "the path in the URL is not a valid ZooKeeper path: write it without //, /./ and /../",
             ));
         }
-        let encrypted = own.wants_tls(false)?;
+        let encrypted = url.wants_tls(false)?;
         #[cfg(feature = "tls")]
         let tls = if encrypted {
             Some(crate::net::tls::client_config(
-                own.ca_file().into(),
-                own.verify,
-                own.client_cert(),
+                url.ca_file().into(),
+                url.verify,
+                url.client_cert(),
             )?)
         } else {
             None
@@ -138,14 +138,15 @@ impl ZookeeperOpener {
         if encrypted {
             return Err(Error::unsupported("TLS needs the feature tls, which this build lacks"));
         }
-        let (root, latest) = (format!("{}/leasehold", servers.path), Arc::new(AtomicI64::new(0)));
+        let (root, last_zxid) =
+            (format!("{}/leasehold", servers.path), Arc::new(AtomicI64::new(0)));
         Ok(ZookeeperOpener {
             servers,
             #[cfg(feature = "tls")]
             tls,
             root,
             client: context.client,
-            latest,
+            last_zxid,
             claims,
             world: context.world.clone(),
             attempts: AtomicUsize::new(0),
@@ -153,24 +154,24 @@ impl ZookeeperOpener {
         })
     }
 
-    async fn open_at(&self, host: &str) -> Result<(Connection, IoTask), Error> {
-        let unreachable = |error: io::Error| dial::connect_error(host, error);
-        let stream = self.dial(host).await.map_err(unreachable)?;
+    async fn open_host(&self, host: &str) -> Result<(Connection, IoTask), Error> {
+        let dial_error = |error: io::Error| dial::connect_error(host, error);
+        let stream = self.dial(host).await.map_err(dial_error)?;
         #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {
             let name = rustls::pki_types::ServerName::try_from(host_and_port(host).0.to_owned());
             let name = name.map_err(|error| {
                 Error::config("the server's name cannot be used for TLS").caused_by(error)
             })?;
-            let failed = |error: io::Error| {
-                let failed = crate::net::tls::handshake_error(host, "zookeeper://", &error);
-                failed.unwrap_or_else(|| unreachable(error))
+            let handshake_error = |error: io::Error| {
+                let tls_error = crate::net::tls::handshake_error(host, "zookeeper://", &error);
+                tls_error.unwrap_or_else(|| dial_error(error))
             };
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-            let stream = connector.connect(name, stream).await.map_err(failed)?;
-            return self.open_on(stream, host).await;
+            let stream = connector.connect(name, stream).await.map_err(handshake_error)?;
+            return self.open_session(stream, host).await;
         }
-        self.open_on(stream, host).await
+        self.open_session(stream, host).await
     }
 
     /// Connects to the first of a host's addresses that responds. Each attempt starts with a
@@ -185,68 +186,68 @@ impl ZookeeperOpener {
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     }
 
-    async fn open_on<S>(&self, stream: S, host: &str) -> Result<(Connection, IoTask), Error>
+    async fn open_session<S>(&self, stream: S, host: &str) -> Result<(Connection, IoTask), Error>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let changed = Arc::new(Notify::new());
         let opened = Session::open(
             stream,
-            Arc::clone(&self.latest),
+            Arc::clone(&self.last_zxid),
             Arc::clone(&changed),
             self.world.clone(),
         )
         .await;
-        let (session, moving) = opened.map_err(|error| {
-            let why = "refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)";
-            Error::unavailable(format!("{host} {why}")).caused_by(error)
+        let (session, io_task) = opened.map_err(|error| {
+            let message = "refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)";
+            Error::unavailable(format!("{host} {message}")).caused_by(error)
         })?;
-        let mut moving = Box::pin(moving);
-        let prepared = drive(self.prepare(session.clone()), &mut moving).await;
+        let mut io_task = Box::pin(io_task);
+        let prepared = drive(self.prepare(session.clone()), &mut io_task).await;
         let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
-        let connection = prepared.map_err(|failure| explain(failure).with_server(host))?;
+        let connection = prepared.map_err(|failure| to_error(failure).with_server(host))?;
         let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
         let work = async move {
-            let Some(inbox) = inbox else { return moving.await };
-            select(moving, pin!(listen(&session, &inbox, &changed, &claims))).await;
+            let Some(inbox) = inbox else { return io_task.await };
+            select(io_task, pin!(listen(&session, &inbox, &changed, &claims))).await;
         };
         Ok((connection, Box::pin(work)))
     }
 
     /// Logs in and creates the inbox. Its creation also brings the server up to date.
     async fn prepare(&self, session: Session) -> Result<Connection, ZooKeeperError> {
-        let rights =
+        let acl_for =
             |scheme: &str, id: &str| Message::default().int(1).int(31).bytes(scheme).bytes(id);
-        let mut allowed = rights("world", "anyone");
+        let mut node_acl = acl_for("world", "anyone");
         for login in self.logins().await {
             let login = Message::default().int(0).bytes("digest").bytes(login);
-            session.send(operation::LOG_IN, login).await?;
-            allowed = rights("auth", "");
+            session.send(opcode::LOG_IN, login).await?;
+            node_acl = acl_for("auth", "");
         }
         if self.claims.events.is_read_only() {
-            session.send(operation::SYNC, Message::default().bytes(&self.root)).await?;
-            let clock = Clock(Mutex::new((local_time(&self.world), self.world.now())));
-            return Ok(Connection { session, rights: allowed, clock, inbox: None });
+            session.send(opcode::SYNC, Message::default().bytes(&self.root)).await?;
+            let clock = LeaderClock(Mutex::new((local_time(&self.world), self.world.now())));
+            return Ok(Connection { session, acl: node_acl, clock, inbox: None });
         }
-        let inbox = inbox(&self.root, self.client);
+        let inbox = inbox_path(&self.root, self.client);
         let stat = loop {
-            match session.create(&inbox, "", (&allowed, 1)).await {
+            match session.create(&inbox, "", (&node_acl, 1)).await {
                 Ok(stat) => break stat,
-                Err(ZooKeeperError::Refused(code::NO_NODE)) => {
-                    self.create_root(&session, &allowed).await?
+                Err(ZooKeeperError::Rejected(code::NO_NODE)) => {
+                    self.create_root(&session, &node_acl).await?
                 }
                 // Left over from an earlier session.
-                Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {
+                Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {
                     let _ = session
-                        .send(operation::DELETE, Message::default().bytes(&inbox).int(-1))
+                        .send(opcode::DELETE, Message::default().bytes(&inbox).int(-1))
                         .await?;
                 }
                 Err(error) => return Err(error),
             }
         };
         session.read(&inbox, true).await?;
-        let clock = Clock(Mutex::new((stat, self.world.now())));
-        Ok(Connection { session, rights: allowed, clock, inbox: Some(inbox) })
+        let clock = LeaderClock(Mutex::new((stat, self.world.now())));
+        Ok(Connection { session, acl: node_acl, clock, inbox: Some(inbox) })
     }
 
     /// Returns the current login and the earlier ones. The ACL of a node names the password that it
@@ -256,7 +257,7 @@ impl ZookeeperOpener {
         let current = current.map(|(name, password)| format!("{name}:{password}"));
         let mut logins = self.logins.locked();
         if let Some(current) = current.filter(|current| !logins.contains(current)) {
-            if logins.len() == MOST_LOGINS {
+            if logins.len() == MAX_LOGINS {
                 // The first one may have created the root.
                 logins.remove(1);
             }
@@ -265,14 +266,14 @@ impl ZookeeperOpener {
         logins.clone()
     }
 
-    async fn create_root(&self, session: &Session, rights: &Message) -> Result<(), ZooKeeperError> {
-        let ends =
+    async fn create_root(&self, session: &Session, acl: &Message) -> Result<(), ZooKeeperError> {
+        let prefix_ends =
             self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
-        for end in ends {
-            match session.create(&self.root[..end], "", (rights, 0)).await {
+        for end in prefix_ends {
+            match session.create(&self.root[..end], "", (acl, 0)).await {
                 // A user may lack the permission to create an ancestor that already exists.
-                Ok(_) | Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
-                Err(ZooKeeperError::Refused(code::NO_AUTH)) if end < self.root.len() => {}
+                Ok(_) | Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {}
+                Err(ZooKeeperError::Rejected(code::NO_AUTH)) if end < self.root.len() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -284,7 +285,7 @@ impl Opener for ZookeeperOpener {
     type Session = Connection;
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, IoTask), Error> {
-        let open = |which: usize| self.open_at(&self.servers.hosts[which]);
+        let open = |index: usize| self.open_host(&self.servers.hosts[index]);
         self.servers.login.source.on_login(self.servers.open_first(&self.world, open).await)
     }
 
@@ -295,16 +296,16 @@ impl Opener for ZookeeperOpener {
 
 /// Reads the inbox after each change.
 async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claims) {
-    let mut last = 0;
+    let mut last_version = 0;
     loop {
         changed.notified().await;
         let Ok((text, stat)) = session.read(inbox, true).await else { return };
-        if stat.version == last + 1 {
+        if stat.version == last_version + 1 {
             claims.on_notifications(&text, write_number(&stat));
-        } else if stat.version != last {
+        } else if stat.version != last_version {
             // Some notifications were overwritten before they were read.
             claims.on_reconnect();
         }
-        last = stat.version;
+        last_version = stat.version;
     }
 }

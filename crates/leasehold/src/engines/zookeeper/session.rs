@@ -1,6 +1,6 @@
 //! One session on a ZooKeeper server: requests with in-order replies, and watch events.
 
-use super::messages::{Message, Reader, Stat, code, operation};
+use super::messages::{Message, Reader, Stat, code, opcode};
 use crate::engine::changes::{NextChange, Subscribers};
 use crate::error::Error;
 use crate::world::{Unpoisoned, World};
@@ -14,24 +14,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-const SESSION: Duration = Duration::from_secs(10);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The ids of messages that are not replies to a request.
-const NOTICE: i32 = -1;
-const PING: i32 = -2;
+const WATCH_EVENT_XID: i32 = -1;
+const PING_XID: i32 = -2;
 
-const LONGEST: usize = 64 << 20;
+const MAX_MESSAGE_SIZE: usize = 64 << 20;
 
 /// How much memory is allocated ahead of the bytes that have arrived.
-const PIECE: usize = 64 << 10;
+const READ_CHUNK_SIZE: usize = 64 << 10;
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ZooKeeperError {
     /// The server rejected it with this code, and executed nothing.
-    Refused(i32),
+    Rejected(i32),
     /// It may have been executed.
-    Lost,
+    ConnectionLost,
 }
 
 type RawReply = Result<Vec<u8>, ZooKeeperError>;
@@ -46,16 +46,16 @@ pub(super) struct Session {
 
 type Requests = mpsc::UnboundedReceiver<(i32, Message, oneshot::Sender<RawReply>)>;
 
-struct Traffic {
+struct SessionIo {
     /// Requests that await their reply, oldest first.
-    open: Mutex<VecDeque<oneshot::Sender<RawReply>>>,
-    latest: Arc<AtomicI64>,
+    pending: Mutex<VecDeque<oneshot::Sender<RawReply>>>,
+    last_zxid: Arc<AtomicI64>,
     changed: Arc<Notify>,
     subscribers: Arc<Subscribers>,
     world: World,
 }
 
-impl Drop for Traffic {
+impl Drop for SessionIo {
     fn drop(&mut self) {
         // Watches end with their session.
         self.subscribers.notify_all();
@@ -68,35 +68,37 @@ impl Session {
     /// that lacks it rejects the session. `changed` is notified when a watched node has changed.
     pub(super) async fn open<S>(
         mut stream: S,
-        latest: Arc<AtomicI64>,
+        last_zxid: Arc<AtomicI64>,
         changed: Arc<Notify>,
         world: World,
     ) -> io::Result<(Session, impl Future<Output = ()> + Send)>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let wanted = i32::try_from(SESSION.as_millis()).unwrap_or(i32::MAX);
+        let timeout_ms = i32::try_from(SESSION_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let hello = Message::default()
             .int(0)
-            .long(latest.load(Ordering::Relaxed))
-            .int(wanted)
+            .long(last_zxid.load(Ordering::Relaxed))
+            .int(timeout_ms)
             .long(0)
             .bytes([0; 16])
             .flag(false);
-        write(&mut stream, &hello).await?;
-        let reply = read(&mut stream).await?;
+        write_message(&mut stream, &hello).await?;
+        let reply = read_message(&mut stream).await?;
         let mut reader = Reader(&reply);
         reader.int();
-        let agreed = Duration::from_millis(u64::try_from(reader.int()).unwrap_or(0).max(1));
+        let timeout = Duration::from_millis(u64::try_from(reader.int()).unwrap_or(0).max(1));
         let (requests, queue) = mpsc::unbounded_channel();
         let subscribers = Arc::<Subscribers>::default();
         let session = Session { requests, subscribers: Arc::clone(&subscribers) };
         let work = async move {
             let (mut input, mut output) = split(stream);
-            let traffic = Traffic { open: Mutex::default(), latest, changed, subscribers, world };
+            let session_io =
+                SessionIo { pending: Mutex::default(), last_zxid, changed, subscribers, world };
             // The server replies to pings, so a silent server is dead.
-            let receiving = traffic.receive(&mut input, agreed * 2 / 3);
-            select(pin!(receiving), pin!(traffic.transmit(&mut output, queue, agreed / 3))).await;
+            let receiving = session_io.receive(&mut input, timeout * 2 / 3);
+            select(pin!(receiving), pin!(session_io.transmit(&mut output, queue, timeout / 3)))
+                .await;
         };
         Ok((session, work))
     }
@@ -104,13 +106,13 @@ impl Session {
     /// Queues the request immediately. The future only waits for the reply.
     pub(super) fn send(
         &self,
-        operation: i32,
+        op: i32,
         message: Message,
     ) -> impl Future<Output = RawReply> + Send + use<> {
         let (sender, reply) = oneshot::channel();
         // If the session is closed, the sender is dropped, which fails the future.
-        let _ = self.requests.send((operation, message, sender));
-        async move { reply.await.unwrap_or(Err(ZooKeeperError::Lost)) }
+        let _ = self.requests.send((op, message, sender));
+        async move { reply.await.unwrap_or(Err(ZooKeeperError::ConnectionLost)) }
     }
 
     /// Creates a node. `flags` is 0 for a persistent node, and 1 for an ephemeral one.
@@ -118,11 +120,11 @@ impl Session {
         &self,
         path: &str,
         data: &str,
-        (rights, kind): (&Message, i32),
+        (acl, flags): (&Message, i32),
     ) -> impl Future<Output = Result<Stat, ZooKeeperError>> + Send + use<> {
         let created = self.send(
-            operation::CREATE,
-            Message::default().bytes(path).bytes(data).with(rights).int(kind),
+            opcode::CREATE,
+            Message::default().bytes(path).bytes(data).append(acl).int(flags),
         );
         async move {
             let reply = created.await?;
@@ -138,7 +140,7 @@ impl Session {
         path: &str,
         watch: bool,
     ) -> impl Future<Output = Result<(String, Stat), ZooKeeperError>> + Send + use<> {
-        let read = self.send(operation::READ, Message::default().bytes(path).flag(watch));
+        let read = self.send(opcode::READ, Message::default().bytes(path).flag(watch));
         async move {
             let reply = read.await?;
             let mut reader = Reader(&reply);
@@ -149,8 +151,8 @@ impl Session {
     /// Subscribes to the next change of a node, which need not exist yet.
     pub(super) async fn watch(&self, path: &str) -> Result<NextChange, ZooKeeperError> {
         let change = self.subscribers.subscribe(path);
-        match self.send(operation::EXISTS, Message::default().bytes(path).flag(true)).await {
-            Ok(_) | Err(ZooKeeperError::Refused(code::NO_NODE)) => Ok(change),
+        match self.send(opcode::EXISTS, Message::default().bytes(path).flag(true)).await {
+            Ok(_) | Err(ZooKeeperError::Rejected(code::NO_NODE)) => Ok(change),
             Err(error) => Err(error),
         }
     }
@@ -163,7 +165,7 @@ impl Session {
         version: i32,
     ) -> Result<Stat, ZooKeeperError> {
         let reply = self
-            .send(operation::WRITE, Message::default().bytes(path).bytes(data).int(version))
+            .send(opcode::WRITE, Message::default().bytes(path).bytes(data).int(version))
             .await?;
         Ok(Reader(&reply).stat())
     }
@@ -177,7 +179,7 @@ impl Session {
         let mut message = Message::default();
         for (path, data, version) in writes {
             message = message
-                .int(operation::WRITE)
+                .int(opcode::WRITE)
                 .flag(false)
                 .int(-1)
                 .bytes(path)
@@ -185,21 +187,21 @@ impl Session {
                 .int(*version);
         }
         let (written, count) =
-            (self.send(operation::MULTI, message.int(-1).flag(true).int(-1)), writes.len());
+            (self.send(opcode::MULTI, message.int(-1).flag(true).int(-1)), writes.len());
         async move {
             let reply = written.await.map_err(|error| (0, error))?;
             let mut reader = Reader(&reply);
-            let mut last = Err((0, ZooKeeperError::Lost));
-            for which in 0..count {
-                let (kind, _, _) = (reader.int(), reader.flag(), reader.int());
-                if kind == operation::WRITE {
+            let mut last = Err((0, ZooKeeperError::ConnectionLost));
+            for index in 0..count {
+                let (op, _, _) = (reader.int(), reader.flag(), reader.int());
+                if op == opcode::WRITE {
                     last = Ok(reader.stat());
                     continue;
                 }
                 // Writes before the rejected one have the code 0.
                 let code = reader.int();
                 if code != 0 {
-                    return Err((which, ZooKeeperError::Refused(code)));
+                    return Err((index, ZooKeeperError::Rejected(code)));
                 }
             }
             last
@@ -207,24 +209,28 @@ impl Session {
     }
 }
 
-impl Traffic {
+impl SessionIo {
     /// Writes requests as they arrive, and a ping after each `interval` without one.
     async fn transmit(
         &self,
         output: &mut (impl AsyncWrite + Unpin),
         mut requests: Requests,
-        pause: Duration,
+        interval: Duration,
     ) {
-        let mut number = 0;
+        let mut xid = 0;
         loop {
-            let written = match self.world.until(self.world.now() + pause, requests.recv()).await {
-                Some(Some((kind, message, reply))) => {
-                    self.open.locked().push_back(reply);
-                    number = (number + 1) & i32::MAX;
-                    write(output, &Message::default().int(number).int(kind).with(&message)).await
+            let written = match self.world.until(self.world.now() + interval, requests.recv()).await
+            {
+                Some(Some((op, message, reply))) => {
+                    self.pending.locked().push_back(reply);
+                    xid = (xid + 1) & i32::MAX;
+                    write_message(output, &Message::default().int(xid).int(op).append(&message))
+                        .await
                 }
                 Some(None) => return,
-                None => write(output, &Message::default().int(PING).int(operation::PING)).await,
+                None => {
+                    write_message(output, &Message::default().int(PING_XID).int(opcode::PING)).await
+                }
             };
             if written.is_err() {
                 return;
@@ -233,28 +239,28 @@ impl Traffic {
     }
 
     /// Dispatches incoming messages until none arrives within `timeout`.
-    async fn receive(&self, input: &mut (impl AsyncRead + Unpin), patience: Duration) {
+    async fn receive(&self, input: &mut (impl AsyncRead + Unpin), timeout: Duration) {
         while let Some(Ok(message)) =
-            self.world.until(self.world.now() + patience, read(input)).await
+            self.world.until(self.world.now() + timeout, read_message(input)).await
         {
             let mut reader = Reader(&message);
-            let (number, write, error) = (reader.int(), reader.long(), reader.int());
-            match number {
-                NOTICE => {
+            let (xid, zxid, error) = (reader.int(), reader.long(), reader.int());
+            match xid {
+                WATCH_EVENT_XID => {
                     let (_kind, _state, path) = (reader.int(), reader.int(), reader.text());
                     if !self.subscribers.notify(&path) {
                         self.changed.notify_one();
                     }
                 }
-                PING => {}
+                PING_XID => {}
                 _ => {
-                    self.latest.fetch_max(write, Ordering::Relaxed);
+                    self.last_zxid.fetch_max(zxid, Ordering::Relaxed);
                     let reply = if error == 0 {
                         Ok(reader.0.to_vec())
                     } else {
-                        Err(ZooKeeperError::Refused(error))
+                        Err(ZooKeeperError::Rejected(error))
                     };
-                    if let Some(request) = self.open.locked().pop_front() {
+                    if let Some(request) = self.pending.locked().pop_front() {
                         // The request may have been cancelled.
                         let _ = request.send(reply);
                     }
@@ -264,44 +270,49 @@ impl Traffic {
     }
 }
 
-async fn write(output: &mut (impl AsyncWrite + Unpin), message: &Message) -> io::Result<()> {
+async fn write_message(
+    output: &mut (impl AsyncWrite + Unpin),
+    message: &Message,
+) -> io::Result<()> {
     output.write_all(&Message::default().bytes(&message.0).0).await
 }
 
-pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+pub(super) async fn read_message(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = usize::try_from(input.read_i32().await?).unwrap_or(usize::MAX);
-    if length > LONGEST {
+    if length > MAX_MESSAGE_SIZE {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut message = Vec::new();
     while message.len() < length {
         // Grow only as bytes arrive: a server that is not ZooKeeper may send any length.
-        let begin = message.len();
-        message.resize(length.min(begin + PIECE), 0);
-        input.read_exact(&mut message[begin..]).await?;
+        let start = message.len();
+        message.resize(length.min(start + READ_CHUNK_SIZE), 0);
+        input.read_exact(&mut message[start..]).await?;
     }
     Ok(message)
 }
 
-pub(super) fn explain(failure: ZooKeeperError) -> Error {
+pub(super) fn to_error(failure: ZooKeeperError) -> Error {
     match failure {
-        ZooKeeperError::Lost => Error::unavailable("the connection was lost").maybe_done(),
-        ZooKeeperError::Refused(code::NO_AUTH) => Error::permission(
+        ZooKeeperError::ConnectionLost => {
+            Error::unavailable("the connection was lost").maybe_done()
+        }
+        ZooKeeperError::Rejected(code::NO_AUTH) => Error::permission(
             "the user lacks the permissions cdrw on the node leasehold, or its password is wrong",
         ),
-        ZooKeeperError::Refused(code::AUTH_FAILED) => {
+        ZooKeeperError::Rejected(code::AUTH_FAILED) => {
             Error::permission("the server refuses this user or password")
         }
-        ZooKeeperError::Refused(code::QUOTA) => {
+        ZooKeeperError::Rejected(code::QUOTA) => {
             Error::unavailable("the quota of the node leasehold is used up")
         }
-        ZooKeeperError::Refused(code::THROTTLED) => {
+        ZooKeeperError::Rejected(code::THROTTLED) => {
             Error::unavailable("the server has too many requests")
         }
-        ZooKeeperError::Refused(code::NO_NODE | code::BAD_VERSION | code::NODE_EXISTS) => {
+        ZooKeeperError::Rejected(code::NO_NODE | code::BAD_VERSION | code::NODE_EXISTS) => {
             Error::unavailable("another client changed the node leasehold")
         }
-        ZooKeeperError::Refused(code) => {
+        ZooKeeperError::Rejected(code) => {
             Error::unavailable(format!("the server returned error {code}")).maybe_done()
         }
     }

@@ -1,6 +1,6 @@
 //! Checks the content of a lock database: its type, its WAL, its integrity, and transactions.
 
-use crate::engines::sqlite::file::beside;
+use crate::engines::sqlite::file::with_suffix;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
 use crate::finding::Finding;
 use crate::finding::text;
@@ -13,24 +13,24 @@ use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(2);
-const LIMIT: Duration = Duration::from_secs(3);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
+const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs all content checks, or none if the file does not exist yet.
-pub(super) fn checks(path: &Path, world: &World) -> Vec<Finding> {
+pub(super) fn check_all(path: &Path, world: &World) -> Vec<Finding> {
     let Ok(path) = crate::world::system::files::canonical(path) else { return Vec::new() };
     // Opening anything but a regular file, such as a pipe, could wait forever.
     if !path.is_file() {
         return Vec::new();
     }
-    let (schema, is_ours) = schema(&path);
-    let mut checks = vec![schema];
+    let (schema, is_ours) = check_schema(&path);
+    let mut findings = vec![schema];
     if is_ours {
-        checks.push(log(&path));
-        checks.push(integrity(&path, world));
-        checks.extend(transaction(&path, world));
+        findings.push(check_wal(&path));
+        findings.push(check_integrity(&path, world));
+        findings.extend(check_transaction(&path, world));
     }
-    checks
+    findings
 }
 
 pub(super) fn quoted(path: &Path) -> String {
@@ -38,47 +38,52 @@ pub(super) fn quoted(path: &Path) -> String {
 }
 
 /// Checks the file's header. The flag is true if it is a lock database of this version.
-fn schema(path: &Path) -> (Finding, bool) {
+fn check_schema(path: &Path) -> (Finding, bool) {
     let id = "sqlite.schema";
-    let mut head = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(100).read_to_end(&mut head));
+    let mut header = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(100).read_to_end(&mut header));
     if let Err(error) = read {
-        let check = Finding::danger(id, "the lock database cannot be read", error.to_string())
+        let finding = Finding::danger(id, "the lock database cannot be read", error.to_string())
             .means("locks do not work for this user")
             .remedy(format!("ls -l {}", quoted(path)));
-        return (check, false);
+        return (finding, false);
     }
-    if head.is_empty() {
+    if header.is_empty() {
         return (
             Finding::note(id, "the lock database is empty", "0 bytes")
                 .means("nothing: it is initialized on first use"),
             false,
         );
     }
-    let number = |at: usize| {
-        head.get(at..at + 4).map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
+    let int_at = |offset: usize| {
+        header
+            .get(offset..offset + 4)
+            .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     };
-    let (application, version) = (number(68).unwrap_or(0), number(60).unwrap_or(0));
-    if !head.starts_with(b"SQLite format 3\0") || application != APPLICATION_ID || version != SCHEMA
+    let (application, version) = (int_at(68).unwrap_or(0), int_at(60).unwrap_or(0));
+    if !header.starts_with(b"SQLite format 3\0")
+        || application != APPLICATION_ID
+        || version != SCHEMA
     {
-        let seen = if !head.starts_with(b"SQLite format 3\0") {
+        let observed = if !header.starts_with(b"SQLite format 3\0") {
             "it has no SQLite header".into()
         } else if application != APPLICATION_ID {
             format!("application id 0x{application:08x}, not 0x{APPLICATION_ID:08x}")
         } else {
             format!("schema {version}, but this version supports {SCHEMA}")
         };
-        let check = Finding::danger(id, "the file is not a lock database of this version", seen)
-            .means("locks do not work: the file is rejected")
-            .remedy(format!("file {}    # choose another path, or move it away", quoted(path)));
-        return (check, false);
+        let finding =
+            Finding::danger(id, "the file is not a lock database of this version", observed)
+                .means("locks do not work: the file is rejected")
+                .remedy(format!("file {}    # choose another path, or move it away", quoted(path)));
+        return (finding, false);
     }
-    let has_log = head[18] == 2 && head[19] == 2;
-    if !has_log {
-        let check = Finding::warning(id, "the lock database is not in WAL mode", "its header says rollback journal")
+    let is_wal_mode = header[18] == 2 && header[19] == 2;
+    if !is_wal_mode {
+        let finding = Finding::warning(id, "the lock database is not in WAL mode", "its header says rollback journal")
             .means("locks stay safe, but the journal mode was changed. The next client changes it back, which fails while others have the file open")
             .remedy(format!("sqlite3 {} 'PRAGMA journal_mode=WAL'    # while it is not in use", quoted(path)));
-        return (check, true);
+        return (finding, true);
     }
     (
         Finding::ok(
@@ -91,46 +96,46 @@ fn schema(path: &Path) -> (Finding, bool) {
 }
 
 /// Checks that the WAL and its index belong together.
-fn log(path: &Path) -> Finding {
+fn check_wal(path: &Path) -> Finding {
     let id = "sqlite.log";
-    let there = |suffix: &str| beside(path, suffix).exists();
-    let (has_log, index, journal) = (there("-wal"), there("-shm"), there("-journal"));
-    let seen = match (has_log, index) {
+    let exists = |suffix: &str| with_suffix(path, suffix).exists();
+    let (has_wal, has_shm, has_journal) = (exists("-wal"), exists("-shm"), exists("-journal"));
+    let observed = match (has_wal, has_shm) {
         (true, true) => "-wal and -shm exist: the database is in use, or its last user was killed",
         (false, false) => "neither -wal nor -shm exists: the database is not in use",
         (true, false) => "-wal without -shm",
         (false, true) => "-shm without -wal",
     };
-    if journal {
+    if has_journal {
         return Finding::warning(id, "the lock database has a rollback journal", format!("{}-journal", path.display()))
         .means("the next client applies the journal: if it belongs to another file, two may hold the lock")
             .remedy(format!("ls -l {}*", quoted(path)));
     }
-    if index && !has_log {
-        return Finding::warning(id, "the log of the lock database was deleted", seen)
+    if has_shm && !has_wal {
+        return Finding::warning(id, "the log of the lock database was deleted", observed)
             .means("its content is lost: if it had holds, two may hold the lock until their next renewal, and tokens depend on the wall clock")
             .remedy(format!("fuser -v {}    # who has it open? It is fixed when the next client opens it", quoted(path)));
     }
-    Finding::ok(id, "the log and its index belong to the lock database", seen)
+    Finding::ok(id, "the log and its index belong to the lock database", observed)
 }
 
 /// Checks every page, with a timeout. Changes nothing.
-fn integrity(path: &Path, world: &World) -> Finding {
+fn check_integrity(path: &Path, world: &World) -> Finding {
     let id = "sqlite.integrity";
-    let begun = world.now();
-    let aside = quoted(&beside(path, ".damaged"));
+    let started = world.now();
+    let backup = quoted(&with_suffix(path, ".damaged"));
     let move_away =
-        format!("mv {} {aside}    # once it is not in use: a new one is created", quoted(path));
+        format!("mv {} {backup}    # once it is not in use: a new one is created", quoted(path));
     match quick_check(path) {
         Ok(lines) if lines == ["ok"] => {
-            Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", rounded(world.now().since(begun))))
+            Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", whole_micros(world.now().since(started))))
         }
         Ok(lines) => Finding::danger(id, "the lock database is damaged", lines.join("; "))
             .means("two may hold the lock: holds may be missing, and the token counter may be older than it was")
             .remedy(move_away),
         Err(error) => match error.sqlite_error_code() {
             Some(ErrorCode::OperationInterrupted) => {
-                Finding::note(id, "the integrity check did not finish", format!("quick_check took more than {LIMIT:?}"))
+                Finding::note(id, "the integrity check did not finish", format!("quick_check took more than {QUICK_CHECK_TIMEOUT:?}"))
                     .means("nothing by itself")
                     .remedy(format!("sqlite3 {} 'PRAGMA quick_check'", quoted(path)))
             }
@@ -146,19 +151,19 @@ fn integrity(path: &Path, world: &World) -> Finding {
     }
 }
 
-fn rounded(span: Duration) -> Duration {
-    Duration::from_micros(u64::try_from(span.as_micros()).unwrap_or(u64::MAX))
+fn whole_micros(duration: Duration) -> Duration {
+    Duration::from_micros(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
     // Without a WAL, no process has the database open. Opening it as immutable creates no files.
-    let alone = !beside(path, "-wal").exists();
-    let db = open(path, alone)?;
+    let is_unused = !with_suffix(path, "-wal").exists();
+    let db = open(path, is_unused)?;
     let handle = db.get_interrupt_handle();
-    let (done, over) = channel::<()>();
+    let (done_tx, done_rx) = channel::<()>();
     // If no thread can be started, the check runs without a timeout.
     let _ = World::thread("leasehold-doctor", move || {
-        if over.recv_timeout(LIMIT) == Err(RecvTimeoutError::Timeout) {
+        if done_rx.recv_timeout(QUICK_CHECK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             handle.interrupt();
         }
     });
@@ -167,49 +172,49 @@ fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
         let lines = statement.query_map([], |row| row.get::<_, String>(0))?;
         lines.collect::<rusqlite::Result<Vec<_>>>()
     })();
-    drop(done);
-    let came_meanwhile = alone && beside(path, "-wal").exists();
+    drop(done_tx);
+    let opened_meanwhile = is_unused && with_suffix(path, "-wal").exists();
     match lines {
         // An immutable read takes no lock, so a concurrent write can look like damage. Retry.
-        Ok(found) if found != ["ok"] && came_meanwhile => quick_check(path),
-        Err(_) if came_meanwhile => quick_check(path),
+        Ok(report) if report != ["ok"] && opened_meanwhile => quick_check(path),
+        Err(_) if opened_meanwhile => quick_check(path),
         lines => lines,
     }
 }
 
 /// Opens the database so that closing it changes nothing: no checkpoint, no file removed.
-fn open(path: &Path, alone: bool) -> rusqlite::Result<Connection> {
+fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
     let name: String =
         path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
     let flags = OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_URI;
-    let (option, access) = match alone {
+    let (option, access) = match is_unused {
         true => ("?immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY),
         false => ("", OpenFlags::SQLITE_OPEN_READ_WRITE),
     };
     let db = Connection::open_with_flags(format!("file:{name}{option}"), flags | access)?;
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    db.busy_timeout(PATIENCE)?;
+    db.busy_timeout(BUSY_TIMEOUT)?;
     Ok(db)
 }
 
 /// Begins a transaction, and rolls it back. Skipped where no other process can delay it.
-fn transaction(path: &Path, world: &World) -> Option<Finding> {
+fn check_transaction(path: &Path, world: &World) -> Option<Finding> {
     let id = "sqlite.transaction";
-    if !beside(path, "-wal").exists() {
+    if !with_suffix(path, "-wal").exists() {
         return None;
     }
-    let begun = world.now();
-    let done = open(path, false).and_then(|db| db.execute_batch("BEGIN IMMEDIATE; ROLLBACK"));
-    let Err(error) = done else {
+    let started = world.now();
+    let result = open(path, false).and_then(|db| db.execute_batch("BEGIN IMMEDIATE; ROLLBACK"));
+    let Err(error) = result else {
         return Some(Finding::ok(
             id,
             "a transaction can begin",
-            format!("after {:?}", rounded(world.now().since(begun))),
+            format!("after {:?}", whole_micros(world.now().since(started))),
         ));
     };
     Some(match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
-            Finding::danger(id, "another process blocks the lock database", format!("no transaction could begin within {PATIENCE:?}"))
+            Finding::danger(id, "another process blocks the lock database", format!("no transaction could begin within {BUSY_TIMEOUT:?}"))
             .means("locks stay safe, but nothing is granted or renewed, so all leases expire. The cause is often a process that is stopped (T) inside a transaction")
                 .remedy(format!("ps -o pid,stat,cmd -p \"$(fuser {} 2>/dev/null | tr -s ' ' ,)\"", quoted(path)))
         }

@@ -12,163 +12,167 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// A larger WAL is never checkpointed, because the database is always being read.
-const LARGE_LOG: u64 = 64 << 20;
+const MAX_WAL_SIZE: u64 = 64 << 20;
 /// No lock workload explains a larger database.
-const LARGE: u64 = 1 << 30;
+const MAX_DB_SIZE: u64 = 1 << 30;
 
 /// Runs all checks that need no SQLite. `url` is the URL from the user.
 ///
 /// # Errors
 /// `Permission` or `Config` if the file cannot be inspected.
-pub(super) fn checks(config: &Config, url: &str) -> Result<Vec<Finding>, Error> {
-    let found = match fs::metadata(&config.path) {
-        Ok(found) => Some(found),
+pub(super) fn check_all(config: &Config, url: &str) -> Result<Vec<Finding>, Error> {
+    let meta = match fs::metadata(&config.path) {
+        Ok(meta) => Some(meta),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => {
             let path = config.path.display().to_string();
-            let is_refused = error.kind() == ErrorKind::PermissionDenied;
-            let kind = if is_refused { Error::permission } else { Error::config };
+            let is_denied = error.kind() == ErrorKind::PermissionDenied;
+            let kind = if is_denied { Error::permission } else { Error::config };
             return Err(kind(path).caused_by(error));
         }
     };
-    let directory = existing(&config.path);
+    let directory = nearest_existing_dir(&config.path);
     // A client creates missing directories for this user only.
-    let is_whole = config.path.parent().is_some_and(Path::is_dir);
+    let parent_exists = config.path.parent().is_some_and(Path::is_dir);
     // Windows has access control lists instead, which are not checked.
-    let me = files::user_and_group();
-    let mut checks = vec![file_system(config, &directory)];
-    checks.extend(me.map(|me| way(&directory, is_whole, me)));
-    checks.push(space(&directory));
-    match found {
-        None => checks.push(absent(config, &directory)),
-        Some(found) if !found.is_file() => checks.push(one_name(config, &found)),
-        Some(found) => {
-            checks
-                .extend(me.into_iter().flat_map(|(me, _)| [owner(config, url, me), mode(config)]));
-            checks.push(writable(config, &directory));
-            checks.extend([one_name(config, &found), size(config, &found)]);
+    let ids = files::user_and_group();
+    let mut findings = vec![check_file_system(config, &directory)];
+    findings.extend(ids.map(|ids| check_ancestors(&directory, parent_exists, ids)));
+    findings.push(check_space(&directory));
+    match meta {
+        None => findings.push(check_missing(config, &directory)),
+        Some(meta) if !meta.is_file() => findings.push(check_single_file(config, &meta)),
+        Some(meta) => {
+            findings.extend(
+                ids.into_iter()
+                    .flat_map(|(uid, _)| [check_owner(config, url, uid), check_mode(config)]),
+            );
+            findings.push(check_writable(config, &directory));
+            findings.extend([check_single_file(config, &meta), check_size(config, &meta)]);
         }
     }
-    Ok(checks)
+    Ok(findings)
 }
 
-pub(super) fn existing(path: &Path) -> PathBuf {
-    let path = real(path);
-    let is_last = |at: &&Path| at.is_dir() || at.parent().is_none();
-    let at = path.ancestors().skip(1).find(is_last).unwrap_or(&path);
+pub(super) fn nearest_existing_dir(path: &Path) -> PathBuf {
+    let path = resolve_links(path);
+    let is_last = |dir: &&Path| dir.is_dir() || dir.parent().is_none();
+    let dir = path.ancestors().skip(1).find(is_last).unwrap_or(&path);
     // The mode of a symbolic link has no meaning.
-    real(at)
+    resolve_links(dir)
 }
 
 /// Returns the path unchanged if it does not exist.
-fn real(path: &Path) -> PathBuf {
+fn resolve_links(path: &Path) -> PathBuf {
     files::canonical(path).unwrap_or_else(|_| path.to_owned())
 }
 
-fn shown(words: &[&str], path: &Path) -> String {
-    format!("{} {}", text::command_line(words), quoted(path))
+fn command(args: &[&str], path: &Path) -> String {
+    format!("{} {}", text::command_line(args), quoted(path))
 }
 
-fn absent(config: &Config, directory: &Path) -> Finding {
+fn check_missing(config: &Config, directory: &Path) -> Finding {
     let id = "sqlite.file";
-    let seen = format!("{} does not exist", config.path.display());
-    let broken = |title: &str, seen: String| {
-        Finding::danger(id, title, seen).means("locks do not work: it cannot be created")
+    let observed = format!("{} does not exist", config.path.display());
+    let danger = |title: &str, observed: String| {
+        Finding::danger(id, title, observed).means("locks do not work: it cannot be created")
     };
     if fs::symlink_metadata(&config.path).is_ok() {
-        let to = fs::read_link(&config.path).unwrap_or_default();
-        let seen = format!("{} points to the missing {}", config.path.display(), to.display());
-        return broken("the lock database is a link that leads nowhere", seen)
-            .remedy(shown(&["rm"], &config.path));
+        let target = fs::read_link(&config.path).unwrap_or_default();
+        let observed =
+            format!("{} points to the missing {}", config.path.display(), target.display());
+        return danger("the lock database is a link that leads nowhere", observed)
+            .remedy(command(&["rm"], &config.path));
     }
     if let Some(leftover) = unusable_leftover(&config.path) {
-        return broken("a leftover file blocks the lock database", leftover.display().to_string())
-            .remedy(shown(&["ls", "-ld"], &leftover));
+        return danger("a leftover file blocks the lock database", leftover.display().to_string())
+            .remedy(command(&["ls", "-ld"], &leftover));
     }
     let missing = config.path.parent().filter(|parent| !parent.exists());
-    if let Some(parent) = missing.filter(|_| !config.makes_directory) {
-        return broken("the directory of the lock database does not exist", seen)
-            .remedy(shown(&["mkdir", "-p"], parent) + "    # or correct the URL");
+    if let Some(parent) = missing.filter(|_| !config.creates_dir) {
+        return danger("the directory of the lock database does not exist", observed)
+            .remedy(command(&["mkdir", "-p"], parent) + "    # or correct the URL");
     }
     if files::check_access(directory).is_ok() {
         let title = match missing {
             None => "no lock database yet",
             Some(_) => "no directory and no lock database yet",
         };
-        return Finding::note(id, title, seen).means(
+        return Finding::note(id, title, observed).means(
             "nothing, if the path is right: it is created on first use. A mistyped path gives separate locks",
         );
     }
     Finding::danger(
         id,
         "there is no lock database, and it cannot be created",
-        format!("{seen}, and {} cannot be written", directory.display()),
+        format!("{observed}, and {} cannot be written", directory.display()),
     )
     .means("locks do not work for this user")
-    .remedy(shown(&["ls", "-ld"], directory))
+    .remedy(command(&["ls", "-ld"], directory))
 }
 
 /// Finds a WAL, an index or a socket directory that a new lock database could not use.
 fn unusable_leftover(path: &Path) -> Option<PathBuf> {
     [("-wal", false), ("-shm", false), ("-wake", true)].into_iter().find_map(|(suffix, is_dir)| {
-        let at = file::beside(path, suffix);
-        let is_usable = at.is_dir() == is_dir && files::check_access(&at).is_ok();
-        (at.exists() && !is_usable).then_some(at)
+        let sibling = file::with_suffix(path, suffix);
+        let is_usable = sibling.is_dir() == is_dir && files::check_access(&sibling).is_ok();
+        (sibling.exists() && !is_usable).then_some(sibling)
     })
 }
 
-fn file_system(config: &Config, directory: &Path) -> Finding {
+fn check_file_system(config: &Config, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
     match files::file_system(directory) {
-        Ok(found) => judge_file_system(&found, config.any_fs, directory),
+        Ok(kind) => rate_file_system(&kind, config.any_fs, directory),
         Err(error) => Finding::warning(id, "the file system is unknown", error.to_string())
-            .remedy(shown(&["df", "-T"], directory)),
+            .remedy(command(&["df", "-T"], directory)),
     }
 }
 
-fn judge_file_system(found: &FileSystem, is_taken: bool, directory: &Path) -> Finding {
+fn rate_file_system(kind: &FileSystem, any_fs: bool, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
-    let at = directory.display();
-    let taken = if is_taken { ", accepted because of ?fs=any" } else { "" };
-    match found {
-        FileSystem::Unsafe(name) => Finding::danger(id, "the file system is not known to be local", format!("{at} is {name}{taken}"))
+    let dir = directory.display();
+    let suffix = if any_fs { ", accepted because of ?fs=any" } else { "" };
+    match kind {
+        FileSystem::Unsafe(name) => Finding::danger(id, "the file system is not known to be local", format!("{dir} is {name}{suffix}"))
             .means("its locks and memory maps may not be shared by all who open the file: two may hold the lock, and the file may be damaged")
             .remedy("# put the file on a local disk, or use redis:// to share locks between hosts"),
-        FileSystem::InMemory => Finding::warning(id, "the file system is lost at boot", format!("{at} is in memory (tmpfs)"))
+        FileSystem::InMemory => Finding::warning(id, "the file system is lost at boot", format!("{dir} is in memory (tmpfs)"))
             .means("locks stay safe, since a reboot stops all holders too; but holds of `leasehold acquire` are lost, and tokens then depend on the wall clock")
             .remedy("export LEASEHOLD_URL=sqlite:/var/lib/NAME/locks.db    # a path on a disk"),
-        FileSystem::Overlay => Finding::note(id, "the file system is private to its container", format!("{at} is an overlay"))
+        FileSystem::Overlay => Finding::note(id, "the file system is private to its container", format!("{dir} is an overlay"))
         .means("locks stay safe inside this container; other containers and the host have a different file, so two may hold the lock")
         .remedy("# mount one directory into all containers that share the locks, or use redis://"),
-        FileSystem::Local(kind) => Finding::ok(id, "the file system is local", format!("{at}, {kind}")),
+        FileSystem::Local(name) => Finding::ok(id, "the file system is local", format!("{dir}, {name}")),
     }
 }
 
 /// Checks which users could replace the file, in each directory from `directory` up to the root.
-fn way(directory: &Path, is_whole: bool, (me, my_group): (u32, u32)) -> Finding {
+fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)) -> Finding {
     let id = "sqlite.directory";
-    for at in directory.ancestors() {
-        let Some(found) = files::ownership(at) else { continue };
-        let (mode, is_sticky) = (found.mode, found.mode & 0o1000 != 0);
-        let seen = format!("{} has mode {:04o}, owner {}", at.display(), mode & 0o7777, found.user);
-        let means = "a user who may write there can replace the file while it is in use: two may hold the lock until the next renewal";
+    for dir in directory.ancestors() {
+        let Some(meta) = files::ownership(dir) else { continue };
+        let (mode, is_sticky) = (meta.mode, meta.mode & 0o1000 != 0);
+        let observed =
+            format!("{} has mode {:04o}, owner {}", dir.display(), mode & 0o7777, meta.user);
+        let impact = "a user who may write there can replace the file while it is in use: two may hold the lock until the next renewal";
         if mode & 0o002 != 0 && !is_sticky {
-            return Finding::danger(id, "any user may replace the lock database", seen)
-                .means(means)
-                .remedy(shown(&["chmod", "o-w"], at));
+            return Finding::danger(id, "any user may replace the lock database", observed)
+                .means(impact)
+                .remedy(command(&["chmod", "o-w"], dir));
         }
-        if mode & 0o020 != 0 && !is_sticky && found.group != 0 && found.group != my_group {
-            return Finding::warning(id, "a group may replace the lock database", seen)
-                .means(means)
-                .remedy(shown(&["chmod", "g-w"], at));
+        if mode & 0o020 != 0 && !is_sticky && meta.group != 0 && meta.group != gid {
+            return Finding::warning(id, "a group may replace the lock database", observed)
+                .means(impact)
+                .remedy(command(&["chmod", "g-w"], dir));
         }
-        if found.user != 0 && found.user != me {
-            return Finding::warning(id, "another user may replace the lock database", seen)
-                .means(means)
+        if meta.user != 0 && meta.user != uid {
+            return Finding::warning(id, "another user may replace the lock database", observed)
+                .means(impact)
                 .remedy("# put the file into a directory of this user, below directories of this user or of root");
         }
-        if is_whole && at == directory && mode & 0o002 != 0 {
-            return Finding::warning(id, "the lock database is in a world-writable directory", seen)
+        if parent_exists && dir == directory && mode & 0o002 != 0 {
+            return Finding::warning(id, "the lock database is in a world-writable directory", observed)
             .means("other users cannot replace it while it exists, but they can create it or its side files first, and such directories are cleaned up: two may hold the lock if it is deleted while in use")
                 .remedy("export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # a directory of this user");
         }
@@ -176,96 +180,98 @@ fn way(directory: &Path, is_whole: bool, (me, my_group): (u32, u32)) -> Finding 
     Finding::ok(id, "no other user may replace the lock database", directory.display().to_string())
 }
 
-fn space(directory: &Path) -> Finding {
+fn check_space(directory: &Path) -> Finding {
     let id = "sqlite.space";
     let FreeSpace { bytes: free, files, .. } = match files::free_space(directory) {
-        Ok(found) => found,
+        Ok(space) => space,
         Err(error) => {
             return Finding::warning(id, "the free space is unknown", error.to_string())
-                .remedy(shown(&["df", "-h"], directory));
+                .remedy(command(&["df", "-h"], directory));
         }
     };
-    let no_files = files.is_some_and(|files| files < 16);
+    let no_inodes = files.is_some_and(|files| files < 16);
     let files =
         files.map_or_else(|| "any number of files".into(), |files| format!("{files} files"));
-    let seen = format!("{} MB and {files} free", free >> 20);
-    let means = "locks stay safe, but once the space is used up nothing is granted, renewed or released, and all leases expire";
-    let remedy = shown(&["df", "-h"], directory) + "\n" + &shown(&["df", "-i"], directory);
-    let check = judge_space(free, no_files, seen);
-    if check.severity == Severity::Ok { check } else { check.means(means).remedy(remedy) }
+    let observed = format!("{} MB and {files} free", free >> 20);
+    let impact = "locks stay safe, but once the space is used up nothing is granted, renewed or released, and all leases expire";
+    let remedy = command(&["df", "-h"], directory) + "\n" + &command(&["df", "-i"], directory);
+    let finding = rate_space(free, no_inodes, observed);
+    if finding.severity == Severity::Ok { finding } else { finding.means(impact).remedy(remedy) }
 }
 
-fn judge_space(free: u64, no_files: bool, seen: String) -> Finding {
+fn rate_space(free: u64, no_inodes: bool, observed: String) -> Finding {
     let id = "sqlite.space";
-    if free < 4 << 20 || no_files {
-        return Finding::danger(id, "there is no space left for the lock database", seen);
+    if free < 4 << 20 || no_inodes {
+        return Finding::danger(id, "there is no space left for the lock database", observed);
     }
     if free < 64 << 20 {
-        return Finding::warning(id, "there is little space left for the lock database", seen);
+        return Finding::warning(id, "there is little space left for the lock database", observed);
     }
-    Finding::ok(id, "there is space for the lock database", seen)
+    Finding::ok(id, "there is space for the lock database", observed)
 }
 
-fn parts(path: &Path) -> Vec<(PathBuf, Metadata)> {
-    let path = real(path);
-    let named = ["", "-wal", "-shm", "-wake"].into_iter().map(|suffix| file::beside(&path, suffix));
-    named.filter_map(|path| fs::symlink_metadata(&path).ok().map(|found| (path, found))).collect()
+fn database_files(path: &Path) -> Vec<(PathBuf, Metadata)> {
+    let path = resolve_links(path);
+    let paths =
+        ["", "-wal", "-shm", "-wake"].into_iter().map(|suffix| file::with_suffix(&path, suffix));
+    paths.filter_map(|path| fs::symlink_metadata(&path).ok().map(|meta| (path, meta))).collect()
 }
 
 fn owners(path: &Path) -> Vec<(PathBuf, Ownership)> {
-    let owned = |(path, _): (PathBuf, Metadata)| files::ownership(&path).map(|found| (path, found));
-    parts(path).into_iter().filter_map(owned).collect()
+    let with_owner =
+        |(path, _): (PathBuf, Metadata)| files::ownership(&path).map(|meta| (path, meta));
+    database_files(path).into_iter().filter_map(with_owner).collect()
 }
 
-fn owner(config: &Config, url: &str, me: u32) -> Finding {
+fn check_owner(config: &Config, url: &str, uid: u32) -> Finding {
     let id = "sqlite.owner";
     let parts = owners(&config.path);
-    let Some((path, found)) = parts.iter().find(|(_, found)| found.user != me) else {
+    let Some((path, meta)) = parts.iter().find(|(_, meta)| meta.user != uid) else {
         return Finding::ok(
             id,
             "this user owns the files",
-            format!("owner {me}, {} files", parts.len()),
+            format!("owner {uid}, {} files", parts.len()),
         );
     };
-    let seen = format!("{} belongs to user {}, this is user {me}", path.display(), found.user);
-    if me == 0 {
-        return Finding::warning(id, "another user owns the lock database", seen)
+    let observed = format!("{} belongs to user {}, this is user {uid}", path.display(), meta.user);
+    if uid == 0 {
+        return Finding::warning(id, "another user owns the lock database", observed)
         .means("side files that root creates lock the owner out: locks then do not work for the owner")
             .remedy(format!(
                 "setpriv --reuid={} --regid={} --clear-groups {}",
-                found.user,
-                found.group,
+                meta.user,
+                meta.group,
                 text::leasehold(url, "doctor", [""; 0])
             ));
     }
-    Finding::danger(id, "another user owns the lock database", seen)
+    Finding::danger(id, "another user owns the lock database", observed)
         .means("locks do not work for this user: one lock database serves one user")
         .remedy(
             "export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # or redis://, to share locks between users",
         )
 }
 
-fn mode(config: &Config) -> Finding {
+fn check_mode(config: &Config) -> Finding {
     let id = "sqlite.mode";
     let parts = owners(&config.path);
-    let with = |bits: u32| parts.iter().find(|(_, found)| found.mode & bits != 0);
-    let seen = |(path, found): &(PathBuf, Ownership)| {
-        format!("{} has mode {:04o}", path.display(), found.mode & 0o7777)
+    let find_mode = |bits: u32| parts.iter().find(|(_, meta)| meta.mode & bits != 0);
+    let observed = |(path, meta): &(PathBuf, Ownership)| {
+        format!("{} has mode {:04o}", path.display(), meta.mode & 0o7777)
     };
-    let base = quoted(&real(&config.path));
+    let base = quoted(&resolve_links(&config.path));
     let remedy = format!("chmod go-rwx {base}*");
-    if let Some(part) = with(0o002) {
-        return Finding::danger(id, "any user may write to the lock database", seen(part))
+    if let Some(part) = find_mode(0o002) {
+        return Finding::danger(id, "any user may write to the lock database", observed(part))
         .means("locks are safe only if all users of this host are trusted: each can delete a hold or reset the token counter")
             .remedy(remedy);
     }
-    if let Some(part) = with(0o020) {
-        return Finding::warning(id, "a group may write to the lock database", seen(part))
+    if let Some(part) = find_mode(0o020) {
+        return Finding::warning(id, "a group may write to the lock database", observed(part))
             .means("locks are safe only if all members are trusted: each can delete a hold or reset the token counter")
             .remedy(remedy);
     }
-    if let Some(part) = with(0o044) {
-        return Finding::warning(id, "others may read the lock database", seen(part))
+    if let Some(part) = find_mode(0o044) {
+        return Finding::warning(id, "others may read the lock database", observed(part))
             .means("locks stay safe, but others see names, hosts and labels, and can hold a file lock that keeps the log from being cleared")
             .remedy(remedy);
     }
@@ -276,17 +282,22 @@ fn mode(config: &Config) -> Finding {
     )
 }
 
-fn writable(config: &Config, directory: &Path) -> Finding {
-    let parts: Vec<PathBuf> = parts(&config.path).into_iter().map(|(path, _)| path).collect();
-    judge_rights(&parts, directory, |path| files::check_access(path).is_ok())
+fn check_writable(config: &Config, directory: &Path) -> Finding {
+    let parts: Vec<PathBuf> =
+        database_files(&config.path).into_iter().map(|(path, _)| path).collect();
+    rate_permissions(&parts, directory, |path| files::check_access(path).is_ok())
 }
 
-fn judge_rights(parts: &[PathBuf], directory: &Path, may_write: impl Fn(&Path) -> bool) -> Finding {
+fn rate_permissions(
+    parts: &[PathBuf],
+    directory: &Path,
+    may_write: impl Fn(&Path) -> bool,
+) -> Finding {
     let id = "sqlite.writable";
-    let all = parts.iter().map(PathBuf::as_path).chain([directory]);
-    let Some(denied) = all.into_iter().find(|path| !may_write(path)) else {
-        let seen = format!("{} files and their directory", parts.len());
-        return Finding::ok(id, "this user may write to the lock database", seen);
+    let paths = parts.iter().map(PathBuf::as_path).chain([directory]);
+    let Some(denied) = paths.into_iter().find(|path| !may_write(path)) else {
+        let observed = format!("{} files and their directory", parts.len());
+        return Finding::ok(id, "this user may write to the lock database", observed);
     };
     Finding::danger(
         id,
@@ -294,49 +305,51 @@ fn judge_rights(parts: &[PathBuf], directory: &Path, may_write: impl Fn(&Path) -
         format!("{} cannot be written", denied.display()),
     )
     .means("locks do not work for this user: nothing is granted, renewed or released")
-    .remedy(shown(&["chmod", "u+rwX"], denied))
+    .remedy(command(&["chmod", "u+rwX"], denied))
 }
 
-fn one_name(config: &Config, found: &Metadata) -> Finding {
+fn check_single_file(config: &Config, meta: &Metadata) -> Finding {
     let id = "sqlite.file";
-    if !found.is_file() {
+    if !meta.is_file() {
         return Finding::danger(
             id,
             "the lock database is not a file",
             config.path.display().to_string(),
         )
         .means("locks do not work: it cannot be opened")
-        .remedy(shown(&["ls", "-ld"], &config.path));
+        .remedy(command(&["ls", "-ld"], &config.path));
     }
-    let names = files::file_info(&config.path).map_or(1, |found| found.hard_links);
-    if names > 1 {
-        return Finding::danger(id, "the lock database has several names", format!("{names} hard links"))
+    let links = files::file_info(&config.path).map_or(1, |meta| meta.hard_links);
+    if links > 1 {
+        return Finding::danger(id, "the lock database has several names", format!("{links} hard links"))
             .means("locks do not work: SQLite keeps a log for each name, which would damage the file, so Leasehold rejects it")
             .remedy(format!("find / -xdev -samefile {}", quoted(&config.path)));
     }
     Finding::ok(id, "the lock database has no other hard links", config.path.display().to_string())
 }
 
-fn size(config: &Config, found: &Metadata) -> Finding {
+fn check_size(config: &Config, meta: &Metadata) -> Finding {
     let id = "sqlite.size";
-    let parts = parts(&config.path);
-    let log = parts
+    let parts = database_files(&config.path);
+    let wal_size = parts
         .iter()
         .find(|(path, _)| path.as_os_str().as_encoded_bytes().ends_with(b"-wal"))
-        .map_or(0, |(_, found)| found.len());
-    let seen = format!("database {} kB, log {} kB", found.len() >> 10, log >> 10);
-    let means = "locks stay safe, but every claim takes longer, and the disk may fill up";
-    if log > LARGE_LOG {
-        return Finding::warning(id, "the log of the lock database is never cleared", seen)
-            .means(means)
-            .remedy(shown(&["fuser", "-v"], &config.path) + "    # find the long-running reader");
+        .map_or(0, |(_, meta)| meta.len());
+    let observed = format!("database {} kB, log {} kB", meta.len() >> 10, wal_size >> 10);
+    let impact = "locks stay safe, but every claim takes longer, and the disk may fill up";
+    if wal_size > MAX_WAL_SIZE {
+        return Finding::warning(id, "the log of the lock database is never cleared", observed)
+            .means(impact)
+            .remedy(
+                command(&["fuser", "-v"], &config.path) + "    # find the long-running reader",
+            );
     }
-    if found.len() > LARGE {
-        return Finding::warning(id, "the lock database is large", seen).means(means).remedy(
+    if meta.len() > MAX_DB_SIZE {
+        return Finding::warning(id, "the lock database is large", observed).means(impact).remedy(
             format!("sqlite3 {} VACUUM    # while it is not in use", quoted(&config.path)),
         );
     }
-    Finding::ok(id, "the lock database is small", seen)
+    Finding::ok(id, "the lock database is small", observed)
 }
 
 #[cfg(test)]
@@ -344,13 +357,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_file_system_is_a_danger_also_where_it_is_taken() {
-        let of = |found, is_taken| judge_file_system(&found, is_taken, Path::new("/x"));
-        for is_taken in [false, true] {
-            let check = of(FileSystem::Unsafe("NFS".into()), is_taken);
-            assert!(check.severity == Severity::Danger && check.seen.contains("NFS"), "{check:?}");
+    fn network_file_system_is_danger_even_with_fs_any() {
+        let rate = |kind, any_fs| rate_file_system(&kind, any_fs, Path::new("/x"));
+        for any_fs in [false, true] {
+            let finding = rate(FileSystem::Unsafe("NFS".into()), any_fs);
+            assert!(
+                finding.severity == Severity::Danger && finding.seen.contains("NFS"),
+                "{finding:?}"
+            );
         }
-        let severity = |found| of(found, false).severity;
+        let severity = |kind| rate(kind, false).severity;
         let local = FileSystem::Local(String::new());
         assert_eq!(
             (severity(local), severity(FileSystem::InMemory), severity(FileSystem::Overlay)),
@@ -359,27 +375,27 @@ mod tests {
     }
 
     #[test]
-    fn what_this_user_cannot_write_is_a_danger() {
+    fn unwritable_file_or_directory_is_danger() {
         let (parts, directory) =
             ([PathBuf::from("/d/a.db"), PathBuf::from("/d/a.db-wal")], Path::new("/d"));
-        assert_eq!(judge_rights(&parts, directory, |_| true).severity, Severity::Ok);
+        assert_eq!(rate_permissions(&parts, directory, |_| true).severity, Severity::Ok);
         for denied in ["/d/a.db", "/d/a.db-wal", "/d"] {
-            let check = judge_rights(&parts, directory, |path| path != Path::new(denied));
+            let finding = rate_permissions(&parts, directory, |path| path != Path::new(denied));
             assert_eq!(
-                (check.severity, check.seen),
+                (finding.severity, finding.seen),
                 (Severity::Danger, format!("{denied} cannot be written"))
             );
         }
     }
 
     #[test]
-    fn the_less_space_the_worse() {
-        let of =
-            |free_mb: u64, no_files| judge_space(free_mb << 20, no_files, String::new()).severity;
+    fn severity_rises_as_free_space_shrinks() {
+        let rate =
+            |free_mb: u64, no_inodes| rate_space(free_mb << 20, no_inodes, String::new()).severity;
         assert_eq!(
-            (of(1000, false), of(63, false), of(3, false)),
+            (rate(1000, false), rate(63, false), rate(3, false)),
             (Severity::Ok, Severity::Warning, Severity::Danger)
         );
-        assert_eq!(of(1000, true), Severity::Danger);
+        assert_eq!(rate(1000, true), Severity::Danger);
     }
 }

@@ -2,12 +2,12 @@
 
 mod content;
 mod files;
-mod stand_in;
+mod temp_database;
 
-pub(crate) use stand_in::StandIn;
+pub(crate) use temp_database::TempDatabase;
 
 use super::config::Config;
-use super::store::unknown_boot;
+use super::store::unknown_boot_error;
 use super::worker::NAME;
 use crate::error::Error;
 use crate::finding::Finding;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Bounds all checks together: a network file system without its server never responds.
-const LIMIT: Duration = Duration::from_secs(15);
+const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Checks the file that `url` names. Runs on the thread of `world`.
 ///
@@ -27,27 +27,27 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let config = Config::parse(url).map_err(|error| error.on(NAME))?;
     let path = config.path.display().to_string();
     let (url, world) = (url.to_owned(), world.clone());
-    let checked = within(LIMIT, move || {
-        boot_id().map_err(unknown_boot)?;
-        let mut findings = files::checks(&config, &url)?;
-        findings.extend(content::checks(&config.path, &world));
+    let checked = run_with_timeout(DIAGNOSE_TIMEOUT, move || {
+        boot_id().map_err(unknown_boot_error)?;
+        let mut findings = files::check_all(&config, &url)?;
+        findings.extend(content::check_all(&config.path, &world));
         Ok(findings)
     });
-    let late = || {
-        let limit = LIMIT.as_secs();
-        Error::unavailable(format!("the file system of {path} did not answer within {limit} s"))
+    let timeout_error = || {
+        let secs = DIAGNOSE_TIMEOUT.as_secs();
+        Error::unavailable(format!("the file system of {path} did not answer within {secs} s"))
     };
-    checked.await.unwrap_or_else(|| Err(late())).map_err(|error: Error| error.on(NAME))
+    checked.await.unwrap_or_else(|| Err(timeout_error())).map_err(|error: Error| error.on(NAME))
 }
 
 /// Runs `work` on its own thread. Returns `None` after `timeout`, and leaves the thread running.
-async fn within<T: Send + 'static>(
-    limit: Duration,
+async fn run_with_timeout<T: Send + 'static>(
+    timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let (done, outcome) = oneshot::channel();
-    World::thread("leasehold-doctor", move || drop(done.send(work()))).ok()?;
-    World::within(limit, outcome).await?.ok()
+    let (sender, outcome) = oneshot::channel();
+    World::thread("leasehold-doctor", move || drop(sender.send(work()))).ok()?;
+    World::within(timeout, outcome).await?.ok()
 }
 
 #[cfg(test)]
@@ -56,10 +56,13 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[tokio::test]
-    async fn work_that_takes_too_long_is_left_to_itself() {
-        assert_eq!(within(Duration::from_secs(30), || 7).await, Some(7));
-        let (never, hung) = channel::<()>();
-        assert_eq!(within(Duration::from_millis(20), move || hung.recv().is_err()).await, None);
-        drop(never);
+    async fn slow_work_times_out_without_blocking_caller() {
+        assert_eq!(run_with_timeout(Duration::from_secs(30), || 7).await, Some(7));
+        let (sender, receiver) = channel::<()>();
+        assert_eq!(
+            run_with_timeout(Duration::from_millis(20), move || receiver.recv().is_err()).await,
+            None
+        );
+        drop(sender);
     }
 }

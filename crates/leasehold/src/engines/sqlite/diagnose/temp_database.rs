@@ -2,7 +2,7 @@
 //!
 //! The real one would belong to the user who runs the checks, and its path may be mistyped.
 
-use super::files::existing;
+use super::files::nearest_existing_dir;
 use crate::engines::sqlite::config::Config;
 use crate::engines::sqlite::file::io_error;
 use crate::error::Error;
@@ -18,17 +18,17 @@ const ESCAPED_IN_PATH: &AsciiSet =
 
 /// A lock database in a directory of its own, on the real one's file system. Dropping it deletes the
 /// directory.
-pub(crate) struct StandIn {
+pub(crate) struct TempDatabase {
     directory: PathBuf,
     url: String,
 }
 
-impl StandIn {
+impl TempDatabase {
     /// Returns `None` unless `url` names a lock database that does not exist.
     ///
     /// # Errors
     /// Fails if the directory cannot be created.
-    pub(crate) fn if_absent(url: &str) -> Result<Option<StandIn>, Error> {
+    pub(crate) fn if_absent(url: &str) -> Result<Option<TempDatabase>, Error> {
         if Url::parse(url).scheme() != Some(Scheme::Sqlite) {
             return Ok(None);
         }
@@ -37,12 +37,12 @@ impl StandIn {
             return Ok(None);
         }
         let name = format!("leasehold-doctor-{:016x}", World::unique());
-        let directory = existing(&config.path).join(name);
+        let directory = nearest_existing_dir(&config.path).join(name);
         create_directory(&directory).map_err(|error| io_error(error, &directory))?;
         let file = directory.join("locks.db");
         let path = percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_PATH);
         let options = if config.any_fs { "?fs=any" } else { "" };
-        Ok(Some(StandIn { url: format!("sqlite:{path}{options}"), directory }))
+        Ok(Some(TempDatabase { url: format!("sqlite:{path}{options}"), directory }))
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -50,7 +50,7 @@ impl StandIn {
     }
 }
 
-impl Drop for StandIn {
+impl Drop for TempDatabase {
     fn drop(&mut self) {
         // A destructor cannot report an error.
         let _ = fs::remove_dir_all(&self.directory);
