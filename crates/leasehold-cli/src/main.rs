@@ -21,17 +21,17 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let words: Vec<OsString> = std::env::args_os().collect();
-    if words.get(1).is_some_and(|word| word == keeper::HIDDEN) {
-        return keeper::main(&words[2..]);
+    let argv: Vec<OsString> = std::env::args_os().collect();
+    if argv.get(1).is_some_and(|arg| arg == keeper::SUBCOMMAND) {
+        return keeper::main(&argv[2..]);
     }
-    if words.get(1).is_some_and(|word| word == keeper::standby::HIDDEN) {
-        return keeper::standby::main(&words[2..]);
+    if argv.get(1).is_some_and(|arg| arg == keeper::standby::SUBCOMMAND) {
+        return keeper::standby::main(&argv[2..]);
     }
-    if let Some(code) = commands::bench::hidden(&words) {
+    if let Some(code) = commands::bench::hidden(&argv) {
         return code;
     }
-    match args::Cli::try_parse_from(&words) {
+    match args::Cli::try_parse_from(&argv) {
         Ok(cli) => commands::perform(cli.command).exit(),
         // Help and version are requested output, not errors.
         Err(error) if !error.use_stderr() => {
@@ -39,12 +39,12 @@ fn main() -> ExitCode {
             exit::OK.into()
         }
         Err(error) => {
-            match hints::way_out(&words, &error) {
-                Some(advice) => stderr::print_message(advice),
+            match hints::usage_hint(&argv, &error) {
+                Some(hint) => stderr::print_message(hint),
                 None => drop(error.print()),
             }
-            if words.get(1).is_some_and(|word| word == "acquire")
-                && !words.iter().any(|word| word == "--json")
+            if argv.get(1).is_some_and(|arg| arg == "acquire")
+                && !argv.iter().any(|arg| arg == "--json")
             {
                 let _ = commands::acquire::fail_eval(exit::USAGE);
             }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// `leasehold agent`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = AGENT)]
+#[command(after_help = AGENT_HELP)]
 pub struct Agent {
     #[command(flatten)]
     pub store: StoreArgs,
@@ -15,14 +15,14 @@ pub struct Agent {
     #[arg(long, value_name = "PATH", conflicts_with_all = IS_INHERITED.then_some("detach"))]
     pub socket: Option<PathBuf>,
     /// The permissions of the socket: a user who may write to it may use the agent [default: 600]
-    #[arg(long, value_name = "MODE", requires = "socket", value_parser = mode)]
+    #[arg(long, value_name = "MODE", requires = "socket", value_parser = parse_mode)]
     pub mode: Option<u32>,
     /// Serve in the background. For clients that start an agent of their own
     #[arg(long)]
     pub detach: bool,
 }
 
-const AGENT: &str = "\
+const AGENT_HELP: &str = "\
 The agent holds locks for programs in other languages, such as Python. It reads requests and writes \
 answers as lines of JSON; docs/internals/protocol.md describes them. Without --socket it serves
 
@@ -40,7 +40,7 @@ Examples:
 
 Exit codes: 0 its last client disconnected · 64 the socket's path cannot be used, or bad usage";
 
-fn mode(text: &str) -> Result<u32, String> {
+fn parse_mode(text: &str) -> Result<u32, String> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o777 => Ok(mode),
         _ => Err("expected an octal mode as for chmod, such as 660".into()),
@@ -53,9 +53,9 @@ mod tests {
 
     #[test]
     fn permissions_are_octal() {
-        assert_eq!(mode("660"), Ok(0o660));
-        for wrong in ["", "u+w", "888", "1777"] {
-            assert!(mode(wrong).is_err(), "{wrong}");
+        assert_eq!(parse_mode("660"), Ok(0o660));
+        for invalid in ["", "u+w", "888", "1777"] {
+            assert!(parse_mode(invalid).is_err(), "{invalid}");
         }
     }
 }

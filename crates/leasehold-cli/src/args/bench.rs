@@ -1,18 +1,18 @@
 //! The options of `leasehold bench`.
 
-use super::{StoreArgs, span};
+use super::{StoreArgs, parse_duration};
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// `leasehold bench`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = BENCH)]
+#[command(after_help = BENCH_HELP)]
 pub struct Bench {
     #[command(flatten)]
     pub store: StoreArgs,
     /// How long the store keeps a lock without a renewal [default: 10s, with --verify 1s]
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub ttl: Option<Duration>,
     /// Print JSON
     #[arg(long)]
@@ -37,7 +37,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=64), conflicts_with = "verify")]
     pub clients: u32,
     /// How long each of the three measurements lasts
-    #[arg(long, value_name = "S", default_value = "5", value_parser = seconds, conflicts_with = "verify")]
+    #[arg(long, value_name = "S", default_value = "5", value_parser = parse_seconds, conflicts_with = "verify")]
     pub seconds: Duration,
 }
 
@@ -88,7 +88,7 @@ impl Protocol {
     }
 }
 
-const BENCH: &str = "\
+const BENCH_HELP: &str = "\
 Without --verify, three measurements, each with its own names: uncontended (cycles per second, acquire and release latency), contended (hand-offs per second, wait time, and \
 Jain's fairness index: 1 if every task got the lock equally often), and the hand-off latency between two clients \
 (from one's release to the other's grant).
@@ -122,7 +122,7 @@ with --verify:
    \"sold\", \"oversold\", \"first_oversold\", \"overlaps\", \"tokens_out_of_order\", \"fenced\", \"killed\",
    \"paused\", \"stuck\", \"elapsed_ms\", \"sales_per_s\", \"wait_us\": SPREAD, \"ok\"}], \"ok\"}";
 
-fn seconds(text: &str) -> Result<Duration, String> {
+fn parse_seconds(text: &str) -> Result<Duration, String> {
     let number: f64 =
         text.parse().map_err(|_| "a number of seconds, such as 5 or 0.5".to_string())?;
     if !(0.05..=600.0).contains(&number) {

@@ -5,7 +5,7 @@ use clap::Args;
 
 /// `leasehold doctor`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = DOCTOR)]
+#[command(after_help = DOCTOR_HELP)]
 pub struct Doctor {
     #[command(flatten)]
     pub store: StoreArgs,
@@ -17,7 +17,7 @@ pub struct Doctor {
     pub verbose: bool,
 }
 
-const DOCTOR: &str = "\
+const DOCTOR_HELP: &str = "\
 Finds settings of a store and of this host that endanger locks, and takes a throw-away mutex and \
 semaphore through their whole life. If all is well, it prints one \
 line. Each finding shows the observation, its effect on locks and waiters (docs/reference/guarantees.md), and \

@@ -1,7 +1,7 @@
 //! Hints that correct an invalid command line when the user's intent is clear.
 
 use crate::args::Cli;
-use crate::os::shell::{BUILTINS, INTERPRETERS, RUN_LINE, quoted};
+use crate::os::shell::{BUILTINS, INTERPRETERS, SHELL_PREFIX, quoted};
 use crate::output::stderr::printable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
@@ -70,71 +70,73 @@ const FOREIGN_COMMANDS: [(&[&str], &str); 3] = [
 ];
 
 /// Returns a hint for a command line that clap rejected.
-pub fn way_out(words: &[OsString], error: &clap::Error) -> Option<String> {
-    without_dashes(words)
-        .or_else(|| own_option(words, error))
-        .or_else(|| own_command(words, error))
-        .or_else(|| claim_or_force(words, error))
+pub fn usage_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
+    missing_dashes_hint(argv)
+        .or_else(|| foreign_option_hint(argv, error))
+        .or_else(|| foreign_command_hint(argv, error))
+        .or_else(|| claim_or_force_hint(argv, error))
 }
 
 /// Handles `leasehold run NAME COMMAND` without `--`. The command starts at the first argument
 /// before which `--` makes the command line valid.
-fn without_dashes(words: &[OsString]) -> Option<String> {
+fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
     // More than any realistic number of options and lock names.
-    const MOST: usize = 50;
-    let verb = words.get(1)?.to_str().filter(|verb| ["run", "elect"].contains(verb))?;
-    if words.iter().any(|word| word == "--") {
+    const MAX_ARGS: usize = 50;
+    let subcommand =
+        argv.get(1)?.to_str().filter(|subcommand| ["run", "elect"].contains(subcommand))?;
+    if argv.iter().any(|arg| arg == "--") {
         return None;
     }
-    let is_command = |at: &usize| {
-        let before = words[..*at].iter().cloned();
-        let mended = before.chain([OsString::from("--"), words[*at].clone()]);
-        Cli::try_parse_from(mended).is_ok()
+    let is_command = |index: &usize| {
+        let before = argv[..*index].iter().cloned();
+        let fixed = before.chain([OsString::from("--"), argv[*index].clone()]);
+        Cli::try_parse_from(fixed).is_ok()
     };
-    let is_option = |at: &usize| words[*at].as_encoded_bytes().starts_with(b"-");
-    let at = (3..words.len().min(MOST)).filter(|at| !is_option(at)).find(is_command)?;
-    let first = || printable(&words[at].to_string_lossy()) + " …";
-    let command = by_shell(&words[at..]).unwrap_or_else(first);
-    Some(format!("put `--` before the command: leasehold {verb} NAME -- {command}"))
+    let is_option = |index: &usize| argv[*index].as_encoded_bytes().starts_with(b"-");
+    let index = (3..argv.len().min(MAX_ARGS)).filter(|index| !is_option(index)).find(is_command)?;
+    let first = || printable(&argv[index].to_string_lossy()) + " …";
+    let command = shell_command(&argv[index..]).unwrap_or_else(first);
+    Some(format!("put `--` before the command: leasehold {subcommand} NAME -- {command}"))
 }
 
-fn own_option(words: &[OsString], error: &clap::Error) -> Option<String> {
+fn foreign_option_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
     let (ErrorKind::UnknownArgument, Some(ContextValue::String(given))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
     else {
         return None;
     };
-    let program = Cli::command();
-    let command = program.find_subcommand(words.get(1)?)?;
-    let has = |option: &str| command.get_arguments().any(|arg| arg.get_long() == Some(option));
-    let advice = FOREIGN_OPTIONS
+    let cli = Cli::command();
+    let command = cli.find_subcommand(argv.get(1)?)?;
+    let has_option =
+        |option: &str| command.get_arguments().any(|arg| arg.get_long() == Some(option));
+    let hint = FOREIGN_OPTIONS
         .iter()
-        .find(|(names, option, _)| names.contains(&given.as_str()) && has(option))?
+        .find(|(names, option, _)| names.contains(&given.as_str()) && has_option(option))?
         .2;
-    Some(format!("there is no {given}: {advice}"))
+    Some(format!("there is no {given}: {hint}"))
 }
 
 /// Also suggests a missing `run`.
-fn own_command(words: &[OsString], error: &clap::Error) -> Option<String> {
+fn foreign_command_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
     let is_mistyped = error.get(ContextKind::SuggestedSubcommand).is_some();
     if error.kind() != ErrorKind::InvalidSubcommand || is_mistyped {
         return None;
     }
-    let given = words.get(1)?.to_str()?;
-    if let Some((_, advice)) = FOREIGN_COMMANDS.iter().find(|(names, _)| names.contains(&given)) {
-        return Some(format!("there is no command {given}: {advice}"));
+    let given = argv.get(1)?.to_str()?;
+    if let Some((_, hint)) = FOREIGN_COMMANDS.iter().find(|(names, _)| names.contains(&given)) {
+        return Some(format!("there is no command {given}: {hint}"));
     }
-    let has_command = words.iter().any(|word| word == "--");
+    let has_command = argv.iter().any(|arg| arg == "--");
     has_command.then(|| "put `run` before the name: leasehold run NAME -- COMMAND".to_owned())
 }
 
-fn claim_or_force(words: &[OsString], error: &clap::Error) -> Option<String> {
+fn claim_or_force_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
     let (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
     else {
         return None;
     };
-    let is_release = words.get(1).is_some_and(|word| word == "release");
+    let is_release = argv.get(1).is_some_and(|arg| arg == "release");
     let lacks_claim = missing.iter().all(|argument| argument.starts_with("--claim"));
     (is_release && lacks_claim).then(|| {
         "add `--claim CLAIM`, as `acquire` printed it, or `--force`, which revokes the lock from its holder"
@@ -143,79 +145,79 @@ fn claim_or_force(words: &[OsString], error: &clap::Error) -> Option<String> {
 }
 
 /// Returns a hint for a command that failed to start because it needs an interpreter or a shell.
-pub fn to_start(words: &[OsString]) -> Option<String> {
-    let first = words.first()?.to_str()?;
+pub fn spawn_hint(argv: &[OsString]) -> Option<String> {
+    let first = argv.first()?.to_str()?;
     match INTERPRETERS.iter().find(|(extension, _)| first.to_lowercase().ends_with(extension)) {
         Some((_, program)) => {
             Some(format!("a script needs its interpreter: -- {program} {}", quoted(first)))
         }
-        None => Some(format!("to run it in a shell: -- {}", by_shell(words)?)),
+        None => Some(format!("to run it in a shell: -- {}", shell_command(argv)?)),
     }
 }
 
 /// Wraps `argv` in a shell invocation if it is shell syntax rather than a program with arguments.
-fn by_shell(words: &[OsString]) -> Option<String> {
-    let first = words.first()?.to_str()?;
-    let is_line = first.contains(|c: char| c.is_whitespace() || "|&;<>()$`=".contains(c));
-    if !is_line && !BUILTINS.contains(&first) {
+fn shell_command(argv: &[OsString]) -> Option<String> {
+    let first = argv.first()?.to_str()?;
+    let is_shell_line = first.contains(|c: char| c.is_whitespace() || "|&;<>()$`=".contains(c));
+    if !is_shell_line && !BUILTINS.contains(&first) {
         return None;
     }
-    let rest = words[1..].iter().map(|word| quoted(&word.to_string_lossy()));
+    let rest = argv[1..].iter().map(|arg| quoted(&arg.to_string_lossy()));
     let line: Vec<String> = std::iter::once(first.to_owned()).chain(rest).collect();
-    Some(printable(&format!("{RUN_LINE} {}", quoted(&line.join(" ")))))
+    Some(printable(&format!("{SHELL_PREFIX} {}", quoted(&line.join(" ")))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn words(words: &[&str]) -> Vec<OsString> {
-        words.iter().map(OsString::from).collect()
+    fn argv(argv: &[&str]) -> Vec<OsString> {
+        argv.iter().map(OsString::from).collect()
     }
 
     #[cfg(unix)]
     #[test]
-    fn a_line_for_a_shell_is_told_from_a_program_with_arguments() {
+    fn shell_line_is_distinguished_from_program() {
         let lines: [(&[&str], &str); 3] = [
             (&["echo hi | cat"], "sh -c 'echo hi | cat'"),
             (&["LEVEL=1", "./job", "a b"], "sh -c 'LEVEL=1 ./job '\\''a b'\\'''"),
             (&["cd", "/srv"], "sh -c 'cd /srv'"),
         ];
         for (line, command) in lines {
-            assert_eq!(by_shell(&words(line)).as_deref(), Some(command));
+            assert_eq!(shell_command(&argv(line)).as_deref(), Some(command));
         }
         let programs: [&[&str]; 3] = [&["./job.sh", "a | b"], &["no-such-program"], &[]];
         for program in programs {
-            assert_eq!(by_shell(&words(program)), None, "{program:?}");
+            assert_eq!(shell_command(&argv(program)), None, "{program:?}");
         }
     }
 
     #[test]
-    fn a_command_that_is_missing_or_of_another_program_is_named() {
-        let advice = |line: &[&str]| {
-            let line = words(line);
-            way_out(&line, &Cli::try_parse_from(&line).err()?)
+    fn missing_or_foreign_subcommand_gets_hint() {
+        let hint = |line: &[&str]| {
+            let line = argv(line);
+            usage_hint(&line, &Cli::try_parse_from(&line).err()?)
         };
-        let run = advice(&["leasehold", "nightly-backup", "--", "./backup.sh"]).unwrap();
+        let run = hint(&["leasehold", "nightly-backup", "--", "./backup.sh"]).unwrap();
         assert!(run.starts_with("put `run` before the name"), "{run}");
-        assert!(advice(&["leasehold", "unlock", "a"]).unwrap().contains("release NAME"));
-        assert!(advice(&["leasehold", "release", "a"]).unwrap().contains("`--force`"));
-        assert_eq!(advice(&["leasehold", "release"]), None);
-        assert_eq!(advice(&["leasehold", "isnpect", "a"]), None);
+        assert!(hint(&["leasehold", "unlock", "a"]).unwrap().contains("release NAME"));
+        assert!(hint(&["leasehold", "release", "a"]).unwrap().contains("`--force`"));
+        assert_eq!(hint(&["leasehold", "release"]), None);
+        assert_eq!(hint(&["leasehold", "isnpect", "a"]), None);
     }
 
     #[test]
-    fn only_options_that_the_command_has_are_advised() {
-        let advice = |line: &[&str]| {
-            let line = words(line);
-            own_option(&line, &Cli::try_parse_from(&line).err()?)
+    fn hints_name_only_options_of_the_subcommand() {
+        let hint = |line: &[&str]| {
+            let line = argv(line);
+            foreign_option_hint(&line, &Cli::try_parse_from(&line).err()?)
         };
-        let wait = advice(&["leasehold", "run", "a", "--timeout", "5s", "--", "true"]).unwrap();
+        let wait = hint(&["leasehold", "run", "a", "--timeout", "5s", "--", "true"]).unwrap();
         assert!(wait.starts_with("there is no --timeout: `--wait 10s` limits the wait"), "{wait}");
-        assert!(advice(&["leasehold", "acquire", "a", "-n"]).unwrap().contains("`--wait 0s`"));
-        let elect = advice(&["leasehold", "elect", "a", "--timeout", "5s", "--", "true"]).unwrap();
+        assert!(hint(&["leasehold", "acquire", "a", "-n"]).unwrap().contains("`--wait 0s`"));
+        let elect = hint(&["leasehold", "elect", "a", "--timeout", "5s", "--", "true"]).unwrap();
         assert!(elect.contains("without a limit"), "{elect}");
-        assert_eq!(advice(&["leasehold", "inspect", "a", "--timeout", "5s"]), None);
-        assert_eq!(advice(&["leasehold", "run", "a", "--frobnicate", "--", "true"]), None);
+        assert_eq!(hint(&["leasehold", "inspect", "a", "--timeout", "5s"]), None);
+        assert_eq!(hint(&["leasehold", "run", "a", "--frobnicate", "--", "true"]), None);
     }
 }

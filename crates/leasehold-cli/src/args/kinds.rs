@@ -1,13 +1,13 @@
 //! The options of `leasehold elect`, `watch` and `resize`.
 
-use super::{PolicyArgs, StoreArgs, span};
+use super::{PolicyArgs, StoreArgs, parse_duration};
 use clap::Args;
 use std::ffi::OsString;
 use std::time::Duration;
 
 /// `leasehold elect`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = ELECT)]
+#[command(after_help = ELECT_HELP)]
 pub struct Elect {
     /// The election's name. To `inspect` and `run` it is an ordinary lock
     pub name: String,
@@ -20,14 +20,14 @@ pub struct Elect {
     pub address: Option<String>,
     /// Time between SIGTERM and SIGKILL, at most a third of the TTL [default: 5s, or a third of the
     /// TTL if that is less]
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub grace: Option<Duration>,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
 
-const ELECT: &str = "\
+const ELECT_HELP: &str = "\
 Start the same command line on each host. One becomes the leader and runs the command; the others wait. Failover \
 takes one TTL at most if the leader crashes, and is immediate if it exits.
 
@@ -46,7 +46,7 @@ Exit codes: as for `run`, but `elect` does not exit when it loses leadership";
 
 /// `leasehold watch`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = WATCH)]
+#[command(after_help = WATCH_HELP)]
 pub struct Watch {
     /// The lock's name
     pub name: String,
@@ -57,7 +57,7 @@ pub struct Watch {
     pub json: bool,
 }
 
-const WATCH: &str = "\
+const WATCH_HELP: &str = "\
 Prints the holder at the start, and a line for each change until it is interrupted. Holders that follow each other \
 within moments may be skipped, never the last one. For a lock with several holders, it shows the first. While the \
 store is down, it waits.
@@ -71,7 +71,7 @@ JSON: {\"at\", \"name\", \"holder\": PARTY | null}, with PARTY as in `leasehold 
 
 /// `leasehold resize`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = RESIZE)]
+#[command(after_help = RESIZE_HELP)]
 pub struct Resize {
     /// The lock's name
     pub name: String,
@@ -84,7 +84,7 @@ pub struct Resize {
     pub json: bool,
 }
 
-const RESIZE: &str = "\
+const RESIZE_HELP: &str = "\
 While a lock is in use, all commands follow the number of permits in use. So change it here, and in the \
 command lines with --permits. Holders keep their permits. If more permits are held than the new number, waiters wait until enough are released. An unused semaphore has no \
 number: the next command sets it. While commands wait behind a mutex \

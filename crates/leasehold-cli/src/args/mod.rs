@@ -19,7 +19,7 @@ pub use kinds::{Elect, Resize, Watch};
 pub use run::{OnLost, Run};
 pub use serve::Serve;
 pub use share::ShareArgs;
-pub use top::{COLUMNS, Top};
+pub use top::{COLUMNS_HELP, Top};
 
 use crate::output::fault::Fault;
 use clap::{Args, Parser, Subcommand};
@@ -28,18 +28,18 @@ use leasehold::{ClaimId, Renewal};
 use options::{LockOptions, Share, StoreOptions, Wait, WaitOptions};
 use std::path::PathBuf;
 use std::time::Duration;
-use times::{span, ttl, up_to_a_day, wait};
+use times::{parse_duration, parse_ttl, parse_up_to_a_day, parse_wait};
 
 /// Puts any command under a distributed lock.
 #[derive(Debug, Parser)]
-#[command(name = "leasehold", version, after_help = AFTER, max_term_width = 100)]
+#[command(name = "leasehold", version, after_help = MAIN_HELP, max_term_width = 100)]
 pub struct Cli {
     /// The command.
     #[command(subcommand)]
     pub command: Command,
 }
 
-const AFTER: &str = "\
+const MAIN_HELP: &str = "\
 The store is named by --url, by the first line of --url-file, or by LEASEHOLD_URL; without any, it \
 is a file of this user on this host. A URL with a password belongs in LEASEHOLD_URL or in a file: \
 every user on the host can read command lines.
@@ -115,7 +115,7 @@ pub struct StoreArgs {
 
 impl StoreArgs {
     /// Converts the arguments.
-    pub fn options(&self) -> StoreOptions {
+    pub fn to_options(&self) -> StoreOptions {
         let StoreArgs { url, url_file, fallback, quiet } = self.clone();
         StoreOptions { url, url_file, fallback, quiet }
     }
@@ -125,17 +125,17 @@ impl StoreArgs {
 #[derive(Clone, Debug, Args)]
 pub struct PolicyArgs {
     /// How long the store keeps the lock without a renewal: 400ms to 24h [default: 30s]
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub ttl: Option<Duration>,
     /// Stop renewing this long after the grant; the lease then expires
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub max_hold: Option<Duration>,
     /// Keep the lock in cooldown until this long after the grant, even if it is released earlier;
     /// `run` skips the cooldown if its command was killed or never ran
-    #[arg(long, value_name = "TIME", value_parser = up_to_a_day)]
+    #[arg(long, value_name = "TIME", value_parser = parse_up_to_a_day)]
     pub min_hold: Option<Duration>,
     /// Cooldown after a lost lock, before another client can acquire it
-    #[arg(long, value_name = "TIME", value_parser = up_to_a_day)]
+    #[arg(long, value_name = "TIME", value_parser = parse_up_to_a_day)]
     pub lock_delay: Option<Duration>,
     /// Count the lock as held only once this many replicas have it (Redis with replicas only)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
@@ -147,7 +147,7 @@ pub struct PolicyArgs {
 
 impl PolicyArgs {
     /// Converts the arguments.
-    pub fn options(&self, share: Share) -> LockOptions {
+    pub fn to_options(&self, share: Share) -> LockOptions {
         LockOptions {
             share,
             ttl: self.ttl,
@@ -166,7 +166,7 @@ impl PolicyArgs {
 pub struct WaitArgs {
     /// Timeout for acquiring the lock: `forever`, `0s` for a non-blocking attempt, or a time such
     /// as 10s
-    #[arg(long, value_name = "TIME", default_value = "forever", value_parser = wait)]
+    #[arg(long, value_name = "TIME", default_value = "forever", value_parser = parse_wait)]
     pub wait: Wait,
     /// Exit with this code instead of 75 if the lock is not granted in time; with --quiet, print
     /// nothing then
@@ -179,14 +179,14 @@ pub struct WaitArgs {
 
 impl WaitArgs {
     /// Converts the arguments.
-    pub fn options(&self) -> WaitOptions {
+    pub fn to_options(&self) -> WaitOptions {
         WaitOptions { wait: self.wait, busy_exit: self.busy_exit, label: self.label.clone() }
     }
 }
 
 /// `leasehold acquire`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = ACQUIRE)]
+#[command(after_help = ACQUIRE_HELP)]
 pub struct Acquire {
     /// The lock's name
     pub name: String,
@@ -203,7 +203,7 @@ pub struct Acquire {
     pub json: bool,
 }
 
-const ACQUIRE: &str = "\
+const ACQUIRE_HELP: &str = "\
 The lock is not renewed automatically: it expires one TTL after the grant, unless you renew or release it, or run a command under it.
 
 Examples, for a script that exits at the first error (`set -e`):
@@ -233,7 +233,7 @@ pub struct Renew {
     #[arg(long, value_name = "CLAIM")]
     pub claim: String,
     /// The new TTL, from now; never shortens the lease [default: the TTL of the `acquire`]
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub ttl: Option<Duration>,
     /// Print JSON
     #[arg(long)]
@@ -242,7 +242,7 @@ pub struct Renew {
 
 /// `leasehold release`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = RELEASE)]
+#[command(after_help = RELEASE_HELP)]
 pub struct Release {
     /// The lock's name
     pub name: String,
@@ -263,7 +263,7 @@ pub struct Release {
     pub json: bool,
 }
 
-const RELEASE: &str = "\
+const RELEASE_HELP: &str = "\
 --claim frees the lock at once, even while a `run --claim` step still runs: that step learns of it \
 only at its next renewal, within 5 s. So release after all steps have finished, and use --force to stop \
 a running one.
@@ -283,7 +283,7 @@ with --force {\"name\", \"answer\": \"revoked\" | \"foreign\", \"holds\"}";
 
 /// `leasehold list`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = LIST)]
+#[command(after_help = LIST_HELP)]
 pub struct List {
     /// Only names that match: * stands for any text, ? for one character
     pub pattern: Option<String>,
@@ -294,7 +294,7 @@ pub struct List {
     pub json: bool,
 }
 
-const LIST: &str = "\
+const LIST_HELP: &str = "\
 On Redis, a lock may be missing for its first second; `inspect` shows it at once.
 
 Examples:
@@ -305,7 +305,7 @@ JSON: an array of what `inspect --json` prints";
 
 /// `leasehold inspect`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = INSPECT)]
+#[command(after_help = INSPECT_HELP)]
 pub struct Inspect {
     /// The lock's name
     pub name: String,
@@ -316,7 +316,7 @@ pub struct Inspect {
     pub json: bool,
 }
 
-const INSPECT: &str = "\
+const INSPECT_HELP: &str = "\
 JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY]}, first in line first, where PARTY is
   {\"claim\", \"foreign\", \"token\", \"since_ms\", \"lease_left_ms\", \"state\",
    \"host\", \"pid\", \"program\", \"label\", \"permits\"}
@@ -339,7 +339,7 @@ pub struct Man {
 }
 
 /// Parses a claim from the command line.
-pub fn claim(text: &str) -> Result<ClaimId, Fault> {
+pub fn parse_claim(text: &str) -> Result<ClaimId, Fault> {
     text.parse().map_err(|error| Fault::usage(format!("--claim: {error}")))
 }
 
@@ -348,51 +348,52 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    fn run(words: &[&str]) -> Result<Run, String> {
-        let words = ["leasehold", "run"].iter().chain(words);
-        match Cli::try_parse_from(words).map_err(|error| error.to_string())?.command {
+    fn parse_run(argv: &[&str]) -> Result<Run, String> {
+        let argv = ["leasehold", "run"].iter().chain(argv);
+        match Cli::try_parse_from(argv).map_err(|error| error.to_string())?.command {
             Command::Run(run) => Ok(run),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn waits_are_forever_or_a_time_with_a_unit() {
-        assert_eq!(run(&["a", "--", "true"]).unwrap().waiting.wait, Wait::Forever);
+    fn wait_is_forever_or_duration_with_unit() {
+        assert_eq!(parse_run(&["a", "--", "true"]).unwrap().waiting.wait, Wait::Forever);
         for (text, millis) in [("0s", 0), ("10s", 10_000), ("1m 30s", 90_000), ("250ms", 250)] {
-            assert_eq!(wait(text), Ok(Wait::For(Duration::from_millis(millis))));
+            assert_eq!(parse_wait(text), Ok(Wait::For(Duration::from_millis(millis))));
         }
-        for endless in ["forever", "inf", "Infinity"] {
-            assert_eq!(wait(endless), Ok(Wait::Forever));
+        for keyword in ["forever", "inf", "Infinity"] {
+            assert_eq!(parse_wait(keyword), Ok(Wait::Forever));
         }
-        let error = run(&["a", "--wait", "10", "--", "true"]).unwrap_err();
+        let error = parse_run(&["a", "--wait", "10", "--", "true"]).unwrap_err();
         assert!(error.contains("a time needs a unit: 10s"), "{error}");
     }
 
     #[test]
-    fn options_after_the_dashes_belong_to_the_command() {
-        let run = run(&["a", "--", "ls", "--url", "x"]).unwrap();
+    fn options_after_dashes_belong_to_command() {
+        let run = parse_run(&["a", "--", "ls", "--url", "x"]).unwrap();
         assert_eq!(run.command, ["ls", "--url", "x"]);
         assert_eq!(run.store.url, None);
     }
 
     #[test]
-    fn all_words_before_the_dashes_are_names() {
-        let run = run(&["b", "--wait", "5s", "a", "--permits", "5", "--", "ls", "c"]).unwrap();
+    fn arguments_before_dashes_are_lock_names() {
+        let run =
+            parse_run(&["b", "--wait", "5s", "a", "--permits", "5", "--", "ls", "c"]).unwrap();
         assert_eq!(run.names, ["b", "a"]);
         assert_eq!(run.command, ["ls", "c"]);
-        assert_eq!(Share::from(run.share).part(), Some(1));
+        assert_eq!(Share::from(run.share).partial_permits(), Some(1));
     }
 
     #[test]
-    fn now_needs_force_and_release_needs_a_claim_or_force() {
-        let parse = |words: &[&str]| {
-            Cli::try_parse_from(["leasehold", "release", "a"].iter().chain(words)).is_ok()
+    fn release_needs_claim_or_force_and_now_needs_force() {
+        let parse = |argv: &[&str]| {
+            Cli::try_parse_from(["leasehold", "release", "a"].iter().chain(argv)).is_ok()
         };
         assert!(parse(&["--claim", "x"]));
         assert!(parse(&["--force", "--now"]));

@@ -85,7 +85,7 @@ pub struct Permits {
 
 impl Share {
     /// Returns the number of permits taken; `None` if the lock is taken exclusively.
-    pub fn part(self) -> Option<u32> {
+    pub fn partial_permits(self) -> Option<u32> {
         match self {
             Share::Reader => Some(1),
             Share::Permits(Permits { count, capacity }) if count < capacity => Some(count),
@@ -120,7 +120,7 @@ pub struct WaitOptions {
 
 impl WaitOptions {
     /// Replaces the exit code [`exit::BUSY`] with that of `--busy-exit`.
-    pub fn as_asked(&self, fault: Fault) -> Fault {
+    pub fn apply_busy_exit(&self, fault: Fault) -> Fault {
         match self.busy_exit {
             Some(code) if fault.code == exit::BUSY => {
                 Fault { code: Code::new(code.into()), ..fault }
@@ -140,11 +140,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_permits_are_the_whole_lock() {
-        let of = |count, capacity| Share::Permits(Permits { count, capacity });
-        assert_eq!((of(2, 5).part(), of(5, 5).part(), of(1, 1).part()), (Some(2), None, None));
-        assert_eq!(of(2, 5).to_string(), "--permits 2/5 ");
-        assert!(of(5, 5).to_string().is_empty() && Share::Mutex.to_string().is_empty());
+    fn taking_all_permits_is_exclusive() {
+        let share = |count, capacity| Share::Permits(Permits { count, capacity });
+        assert_eq!(
+            (
+                share(2, 5).partial_permits(),
+                share(5, 5).partial_permits(),
+                share(1, 1).partial_permits()
+            ),
+            (Some(2), None, None)
+        );
+        assert_eq!(share(2, 5).to_string(), "--permits 2/5 ");
+        assert!(share(5, 5).to_string().is_empty() && Share::Mutex.to_string().is_empty());
         assert_eq!(Share::Reader.to_string(), "--shared ");
     }
 }

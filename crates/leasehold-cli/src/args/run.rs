@@ -1,7 +1,7 @@
 //! The options of `leasehold run`.
 
-use super::times::positive;
-use super::{PolicyArgs, ShareArgs, StoreArgs, WaitArgs, span};
+use super::times::parse_positive;
+use super::{PolicyArgs, ShareArgs, StoreArgs, WaitArgs, parse_duration};
 use clap::{Args, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// `leasehold run`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = RUN)]
+#[command(after_help = RUN_HELP)]
 pub struct Run {
     /// The lock's name, such as order:123:pay. Several are held together
     #[arg(required = true, value_name = "NAME")]
@@ -37,14 +37,14 @@ pub struct Run {
     pub no_renew: bool,
     /// Terminate the command once it has run for this long, and exit with 124. The wait for the lock
     /// does not count
-    #[arg(long, value_name = "TIME", value_parser = positive)]
+    #[arg(long, value_name = "TIME", value_parser = parse_positive)]
     pub max_runtime: Option<Duration>,
     /// What to do when the lease is lost, or cannot be renewed in time
     #[arg(long, value_enum, default_value_t = OnLost::Kill)]
     pub on_lost: OnLost,
     /// Time between SIGTERM and SIGKILL, at most a third of the TTL [default: 5s, or a third of the
     /// TTL if that is less]
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub grace: Option<Duration>,
     /// Write what happened to this file, as JSON
     #[arg(long, value_name = "FILE")]
@@ -66,7 +66,7 @@ pub struct Run {
     pub command: Vec<OsString>,
 }
 
-const RUN: &str = "\
+const RUN_HELP: &str = "\
 The command runs only while the lock is held: if the lock cannot be renewed, the command and all \
 that it started get SIGTERM, then SIGKILL, before another process can get the lock, even if \
 leasehold itself was killed or stopped. Signals are forwarded to it. Not covered: processes of other \

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// `leasehold serve`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = SERVE)]
+#[command(after_help = SERVE_HELP)]
 pub struct Serve {
     /// Only names that match: * stands for any text, ? for one character
     pub pattern: Option<String>,
@@ -35,7 +35,7 @@ pub struct Serve {
     pub page_host: Vec<String>,
 }
 
-const SERVE: &str = "\
+const SERVE_HELP: &str = "\
 GET / is the dashboard: all locks with their holders, waiters and timelines, lost locks, deadlocks and \
 outages. GET /metrics exports the locks of all clients for Prometheus; leasehold_store_up is 0 while the store \
 is down. GET /healthz returns 200 if the store answers, otherwise 503. The server is read-only without \

@@ -11,7 +11,7 @@ pub struct ShareArgs {
     pub shared: bool,
     /// Use the lock as a semaphore, and take K of its N permits: 1/5 (or just 5) allows five
     /// holders
-    #[arg(long, value_name = "K/N", value_parser = permits)]
+    #[arg(long, value_name = "K/N", value_parser = parse_permits)]
     pub permits: Option<Permits>,
 }
 
@@ -21,7 +21,7 @@ impl From<ShareArgs> for Share {
     }
 }
 
-fn permits(text: &str) -> Result<Permits, String> {
+fn parse_permits(text: &str) -> Result<Permits, String> {
     let (count, capacity) = text.split_once('/').unwrap_or(("1", text));
     let number = |text: &str| text.trim().parse::<u32>();
     match (number(count), number(capacity)) {
@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permits_are_written_as_people_type_them() {
+    fn permits_parse_as_fraction_or_capacity() {
         let one_of_five = Permits { count: 1, capacity: 5 };
         for text in ["1/5", "1 / 5", " 1/ 5 ", "5"] {
-            assert_eq!(permits(text), Ok(one_of_five), "{text}");
+            assert_eq!(parse_permits(text), Ok(one_of_five), "{text}");
         }
         for text in ["5/1", "0/5", "0", "", "/", "one", "1/5/9", "-1/5", "1.5"] {
-            assert!(permits(text).unwrap_err().contains("1/5"), "{text}");
+            assert!(parse_permits(text).unwrap_err().contains("1/5"), "{text}");
         }
     }
 }

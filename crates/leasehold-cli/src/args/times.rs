@@ -13,49 +13,50 @@ pub enum Wait {
 }
 
 /// Parses a duration of any length.
-pub fn span(text: &str) -> Result<Duration, String> {
-    span_or(text, "write a time such as 500ms, 10s or 1h 30m")
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    parse_with_hint(text, "write a time such as 500ms, 10s or 1h 30m")
 }
 
-fn span_or(text: &str, hint: &str) -> Result<Duration, String> {
+fn parse_with_hint(text: &str, hint: &str) -> Result<Duration, String> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     if is_number && text.parse::<f64>().is_ok_and(|number| number != 0.0) {
         return Err(format!("a time needs a unit: {text}s, {text}ms or {text}m"));
     }
     // Otherwise `5M` would be five months.
-    let small = text.to_lowercase();
-    if small != text && humantime::parse_duration(&small).is_ok() {
-        return Err(format!("units must be lower case: {small}"));
+    let lowercase = text.to_lowercase();
+    if lowercase != text && humantime::parse_duration(&lowercase).is_ok() {
+        return Err(format!("units must be lower case: {lowercase}"));
     }
     humantime::parse_duration(text).map_err(|_| hint.into())
 }
 
 /// Parses a duration of at most 24 h, the limit of a hold policy.
-pub fn up_to_a_day(text: &str) -> Result<Duration, String> {
-    let span = span(text)?;
-    if span > HoldPolicy::MAX_TTL { Err("at most 24h".into()) } else { Ok(span) }
+pub fn parse_up_to_a_day(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text)?;
+    if duration > HoldPolicy::MAX_TTL { Err("at most 24h".into()) } else { Ok(duration) }
 }
 
 /// Parses a non-zero duration.
-pub fn positive(text: &str) -> Result<Duration, String> {
-    let span = span(text)?;
+pub fn parse_positive(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text)?;
     let error = "must be more than zero; omit the option for no limit";
-    if span.is_zero() { Err(error.into()) } else { Ok(span) }
+    if duration.is_zero() { Err(error.into()) } else { Ok(duration) }
 }
 
 /// Parses a TTL.
-pub fn ttl(text: &str) -> Result<Duration, String> {
-    let span = up_to_a_day(text)?;
-    if span < HoldPolicy::MIN_TTL { Err("at least 400ms".into()) } else { Ok(span) }
+pub fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let duration = parse_up_to_a_day(text)?;
+    if duration < HoldPolicy::MIN_TTL { Err("at least 400ms".into()) } else { Ok(duration) }
 }
 
 /// Parses the value of `--wait`.
-pub fn wait(text: &str) -> Result<Wait, String> {
-    let endless = ["forever", "inf", "infinite", "infinity"];
-    if endless.iter().any(|word| text.eq_ignore_ascii_case(word)) {
+pub fn parse_wait(text: &str) -> Result<Wait, String> {
+    let keywords = ["forever", "inf", "infinite", "infinity"];
+    if keywords.iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(Wait::Forever);
     }
-    span_or(text, "write `forever`, `0s` to try once, or a time such as 10s or 5m").map(Wait::For)
+    parse_with_hint(text, "write `forever`, `0s` to try once, or a time such as 10s or 5m")
+        .map(Wait::For)
 }
 
 #[cfg(test)]
@@ -63,8 +64,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_means_something_else_is_refused_with_the_right_form() {
-        for (text, way_out) in [
+    fn ambiguous_duration_is_rejected_with_hint() {
+        for (text, hint) in [
             ("5M", "units must be lower case: 5m"),
             ("1h 5M", "units must be lower case: 1h 5m"),
             ("10S", "units must be lower case: 10s"),
@@ -72,9 +73,9 @@ mod tests {
             ("inf", "write a time such as"),
             ("-1", "write a time such as"),
         ] {
-            let told = span(text).unwrap_err();
-            assert!(told.starts_with(way_out), "{text}: {told}");
+            let error = parse_duration(text).unwrap_err();
+            assert!(error.starts_with(hint), "{text}: {error}");
         }
-        assert_eq!(span("5m"), Ok(Duration::from_secs(300)));
+        assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
     }
 }

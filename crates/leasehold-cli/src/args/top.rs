@@ -1,10 +1,10 @@
 //! The options of `leasehold top`.
 
-use super::{StoreArgs, span};
+use super::{StoreArgs, parse_duration};
 use clap::Args;
 use std::time::Duration;
 
-const LIMITS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(3600)];
+const INTERVAL_LIMITS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(3600)];
 
 /// `leasehold top`
 #[derive(Clone, Debug, Args)]
@@ -14,12 +14,12 @@ pub struct Top {
     pub store: StoreArgs,
     /// Time between two refreshes, 100ms to 1h; longer if a refresh takes the store more than a
     /// tenth of it
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = every)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 }
 
 /// The meaning of the columns, for `--help` and for the help on the screen.
-pub const COLUMNS: &str = "\
+pub const COLUMNS_HELP: &str = "\
 HELD       how long the holder has held the lock
 LEFT       the rest of its lease; most holders renew it at a third of the ttl
 WAIT       the number of waiters
@@ -35,16 +35,16 @@ fn after_help() -> String {
          refreshes take at most a tenth of its time: with very many locks they become rarer. If the store does not answer, the last \
          rows stay, marked as old. The last line names the keys, and ? explains them. NO_COLOR is respected. It needs a terminal: \
          programs use `leasehold list --json`.\n\n\
-         Columns, as far as the width allows:\n{COLUMNS}"
+         Columns, as far as the width allows:\n{COLUMNS_HELP}"
     )
 }
 
-fn every(text: &str) -> Result<Duration, String> {
-    let every = span(text)?;
-    if every < LIMITS[0] || every > LIMITS[1] {
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration(text)?;
+    if interval < INTERVAL_LIMITS[0] || interval > INTERVAL_LIMITS[1] {
         return Err("from 100ms to 1h".into());
     }
-    Ok(every)
+    Ok(interval)
 }
 
 #[cfg(test)]
@@ -52,11 +52,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_between_looks_has_limits_and_a_unit() {
-        assert_eq!(every("1s"), Ok(Duration::from_secs(1)));
-        assert_eq!(every("100ms"), Ok(LIMITS[0]));
+    fn refresh_interval_needs_unit_and_is_bounded() {
+        assert_eq!(parse_interval("1s"), Ok(Duration::from_secs(1)));
+        assert_eq!(parse_interval("100ms"), Ok(INTERVAL_LIMITS[0]));
         for text in ["0s", "99ms", "61m", "1", "-1s", "soon"] {
-            assert!(every(text).is_err(), "{text}");
+            assert!(parse_interval(text).is_err(), "{text}");
         }
     }
 }

@@ -6,8 +6,8 @@
 mod host;
 pub mod report;
 
-use crate::os::runtime;
-use crate::output::fault::{Fault, refused};
+use crate::os::new_runtime;
+use crate::output::fault::{Fault, os_fault};
 use crate::store::Store;
 use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 
@@ -15,8 +15,8 @@ use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 ///
 /// # Errors
 /// Fails if nothing could be checked.
-pub fn checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
-    let runtime = runtime().map_err(refused)?;
+pub fn run_checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
+    let runtime = new_runtime().map_err(os_fault)?;
     let url = store.current_url();
     let mut findings = match read_only {
         true => runtime.block_on(diagnose_read_only(&url, store.fallback()))?,

@@ -7,7 +7,7 @@ use leasehold::diagnose::{Finding, Severity, text};
 use serde::Serialize;
 use std::fmt::Write;
 
-const WIDTH: usize = 110;
+const MAX_LINE_WIDTH: usize = 110;
 
 /// The findings of `leasehold doctor`, in the stable format of `--json`.
 #[derive(Clone, Debug, Serialize)]
@@ -38,8 +38,8 @@ impl Report {
         let worst = checks.iter().map(|check| check.severity).max().unwrap_or(Severity::Ok);
         let exit_code = match worst {
             Severity::Ok | Severity::Note => exit::OK,
-            Severity::Warning => exit::WARNED,
-            Severity::Danger => exit::ENDANGERED,
+            Severity::Warning => exit::WARNING,
+            Severity::Danger => exit::DANGER,
         };
         Report {
             store: format!("{store:?}"),
@@ -51,7 +51,7 @@ impl Report {
     }
 
     /// Creates the report of a store that could not be checked.
-    pub fn of_fault(store: &Store, fault: &Fault) -> Report {
+    pub fn from_fault(store: &Store, fault: &Fault) -> Report {
         let check = Finding::danger("store", "the store cannot be checked", &fault.message)
             .means("locks do not work from here");
         Report { exit_code: fault.code, ..Report::new(store, vec![check]) }
@@ -63,14 +63,14 @@ impl Report {
     }
 
     /// Formats the report as human-readable text.
-    pub fn text(&self, detail: Detail) -> String {
-        let least = match (detail, self.worst) {
+    pub fn to_text(&self, detail: Detail) -> String {
+        let min_severity = match (detail, self.worst) {
             (Detail::Verbose, _) => Severity::Ok,
             (Detail::Plain, Severity::Warning | Severity::Danger) => Severity::Note,
             _ => Severity::Warning,
         };
         let mut shown: Vec<&Finding> =
-            self.checks.iter().filter(|check| check.severity >= least).collect();
+            self.checks.iter().filter(|check| check.severity >= min_severity).collect();
         // Most severe first. The sort is stable, so ties keep their order.
         shown.sort_by_key(|check| std::cmp::Reverse(check.severity));
         let mut text = String::new();
@@ -78,82 +78,88 @@ impl Report {
             let _ = writeln!(text, "{}", self.summary(detail));
         }
         for check in &shown {
-            text += &paragraph(check);
+            text += &format_finding(check);
         }
         text + &self.footer(&shown)
     }
 
     fn summary(&self, detail: Detail) -> String {
-        let counted = |severity, noun: &str| {
+        let count_text = |severity, noun: &str| {
             let count = self.checks.iter().filter(|check| check.severity == severity).count();
             (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
         };
-        let (checks, notes) = (self.checks.len(), counted(Severity::Note, "note"));
+        let (checks, notes) = (self.checks.len(), count_text(Severity::Note, "note"));
         if self.worst < Severity::Warning {
             let hint = if detail == Detail::Verbose { "" } else { " (--verbose shows them)" };
             let notes = notes.map_or(String::new(), |notes| format!(", {notes}{hint}"));
             return format!("nothing found · {checks} checks{notes}");
         }
-        let parts =
-            [counted(Severity::Danger, "danger"), counted(Severity::Warning, "warning"), notes];
+        let parts = [
+            count_text(Severity::Danger, "danger"),
+            count_text(Severity::Warning, "warning"),
+            notes,
+        ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();
         format!("{}: {} · {checks} checks", self.store, parts.join(", "))
     }
 
     /// Returns the notes that apply to all proposed commands.
     fn footer(&self, shown: &[&Finding]) -> String {
-        let proposed = |what: &str| {
-            shown.iter().any(|check| check.remedy.as_ref().is_some_and(|text| text.contains(what)))
+        let any_remedy_has = |needle: &str| {
+            shown
+                .iter()
+                .any(|check| check.remedy.as_ref().is_some_and(|text| text.contains(needle)))
         };
         let mut text = String::new();
-        if proposed("CONFIG SET") {
+        if any_remedy_has("CONFIG SET") {
             text += "\nCONFIG SET lasts until the server restarts; CONFIG REWRITE keeps it, if the server has a file of its own.\n";
         }
-        if self.is_secret && proposed("redis-cli ") {
+        if self.is_secret && any_remedy_has("redis-cli ") {
             text += "\nredis-cli needs the password: export REDISCLI_AUTH=PASSWORD first, and add --user NAME unless it is \
                      the default user's.\n";
         }
-        if proposed("ACL SETUSER") {
+        if any_remedy_has("ACL SETUSER") {
             text += "\nACL SETUSER lasts until the server restarts; ACL SAVE or CONFIG REWRITE keeps it.\n";
         }
         text
     }
 }
 
-fn paragraph(check: &Finding) -> String {
+fn format_finding(check: &Finding) -> String {
     if check.severity == Severity::Ok {
-        return wrapped(&format!("ok       {}: ", check.id), &check.seen, 9);
+        return wrap(&format!("ok       {}: ", check.id), &check.seen, 9);
     }
-    let mark = match check.severity {
+    let label = match check.severity {
         Severity::Danger => "DANGER",
         Severity::Warning => "WARNING",
         _ => "note",
     };
-    let mut text = format!("\n{mark:<9}{} ({})\n", check.title, check.id);
-    text += &wrapped("  seen   ", &check.seen, 9);
+    let mut text = format!("\n{label:<9}{} ({})\n", check.title, check.id);
+    text += &wrap("  seen   ", &check.seen, 9);
     if let Some(means) = &check.means {
-        text += &wrapped("  means  ", means, 9);
+        text += &wrap("  means  ", means, 9);
     }
     // Commands are never wrapped, so that users can paste them.
-    for (at, line) in check.remedy.iter().flat_map(|remedy| remedy.lines()).enumerate() {
-        let _ = writeln!(text, "{}{line}", if at == 0 { "  do     " } else { "         " });
+    for (index, line) in check.remedy.iter().flat_map(|remedy| remedy.lines()).enumerate() {
+        let _ = writeln!(text, "{}{line}", if index == 0 { "  do     " } else { "         " });
     }
     text
 }
 
 /// Wraps `prefix` and `text` at spaces, and indents the continuation lines.
-fn wrapped(head: &str, text: &str, indent: usize) -> String {
+fn wrap(prefix: &str, text: &str, indent: usize) -> String {
     let mut words = text.split(' ');
-    let (mut whole, mut line) = (String::new(), head.to_owned() + words.next().unwrap_or_default());
+    let (mut output, mut line) =
+        (String::new(), prefix.to_owned() + words.next().unwrap_or_default());
     for word in words {
-        if line.chars().count() + 1 + word.chars().count() > WIDTH {
-            let _ = writeln!(whole, "{line}");
+        if line.chars().count() + 1 + word.chars().count() > MAX_LINE_WIDTH {
+            let _ = writeln!(output, "{line}");
             line = " ".repeat(indent) + word;
         } else {
             line.extend([" ", word]);
         }
     }
-    whole + &line + "\n"
+    output + &line + "\n"
 }
 
 #[cfg(test)]
@@ -161,30 +167,30 @@ mod tests {
     use super::*;
 
     fn report(checks: Vec<Finding>) -> Report {
-        Report::new(&Store::at("redis://h"), checks)
+        Report::new(&Store::from_url("redis://h"), checks)
     }
 
     #[test]
-    fn a_healthy_store_is_one_line_and_notes_are_only_counted() {
+    fn healthy_report_is_one_line_that_counts_notes() {
         let healthy = report(vec![Finding::ok("a", "t", "s"), Finding::note("b", "t", "s")]);
         assert_eq!(
-            healthy.text(Detail::Plain),
+            healthy.to_text(Detail::Plain),
             "nothing found · 2 checks, 1 note (--verbose shows them)\n"
         );
-        assert_eq!(healthy.text(Detail::Quiet), "");
+        assert_eq!(healthy.to_text(Detail::Quiet), "");
         assert_eq!(healthy.exit_code(), exit::OK);
-        assert!(healthy.text(Detail::Verbose).contains("ok       a: s\n"));
+        assert!(healthy.to_text(Detail::Verbose).contains("ok       a: s\n"));
     }
 
     #[test]
-    fn the_worst_comes_first_and_decides_the_exit_code() {
+    fn worst_finding_comes_first_and_sets_exit_code() {
         let checks = vec![
             Finding::note("a", "low", "s"),
             Finding::warning("b", "mid", "s"),
             Finding::danger("c", "high", "s").means("m").remedy("x CONFIG SET y\nz"),
         ];
-        let found = report(checks.clone());
-        let text = found.text(Detail::Plain);
+        let mixed = report(checks.clone());
+        let text = mixed.to_text(Detail::Plain);
         assert!(
             text.starts_with(
                 "redis://h: 1 danger, 1 warning, 1 note · 3 checks\n\nDANGER   high (c)\n"
@@ -196,28 +202,28 @@ mod tests {
                 && text.contains("CONFIG REWRITE"),
             "{text}"
         );
-        assert!(!found.text(Detail::Quiet).contains("low"));
+        assert!(!mixed.to_text(Detail::Quiet).contains("low"));
         assert_eq!(
-            (found.exit_code(), report(checks[..2].to_vec()).exit_code()),
-            (exit::ENDANGERED, exit::WARNED)
+            (mixed.exit_code(), report(checks[..2].to_vec()).exit_code()),
+            (exit::DANGER, exit::WARNING)
         );
     }
 
     #[test]
-    fn the_json_shape_is_this() {
-        let shown =
-            serde_json::to_string(&report(vec![Finding::danger("a", "t", "s").remedy("d")]))
-                .unwrap();
+    fn json_format_is_stable() {
+        let json = serde_json::to_string(&report(vec![Finding::danger("a", "t", "s").remedy("d")]))
+            .unwrap();
         let expected = "{\"store\":\"redis://h\",\"checks\":[{\"id\":\"a\",\"severity\":\"danger\",\"title\":\"t\",\"seen\":\"s\",\
             \"means\":null,\"do\":\"d\"}],\"worst\":\"danger\",\"exit_code\":2}";
-        assert_eq!(shown, expected);
+        assert_eq!(json, expected);
     }
 
     #[test]
-    fn long_texts_are_broken_at_spaces() {
-        let text = wrapped("  seen   ", &"word ".repeat(40), 9);
+    fn long_text_wraps_at_spaces() {
+        let text = wrap("  seen   ", &"word ".repeat(40), 9);
         assert!(
-            text.lines().count() > 1 && text.lines().all(|line| line.chars().count() <= WIDTH),
+            text.lines().count() > 1
+                && text.lines().all(|line| line.chars().count() <= MAX_LINE_WIDTH),
             "{text}"
         );
     }

@@ -1,16 +1,16 @@
 //! `leasehold acquire`: a lock that outlives this process, for steps that run in other processes.
 
-use crate::args::{Acquire, claim};
+use crate::args::{Acquire, parse_claim};
 use crate::lease::acquire::{LockClient, LockRequest, unless_signalled};
-use crate::lease::detached::PROGRAM;
+use crate::lease::detached::PROGRAM_PREFIX;
 use crate::os;
 use crate::os::signals::{self, Signals};
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
-use crate::output::stdout::{json, print, write_all};
+use crate::output::fault::{Fault, os_fault};
+use crate::output::stdout::{print, to_json, write_all};
 use crate::output::view::millis;
 use crate::store::Store;
-use crate::store::client::{disconnect, on_runtime};
+use crate::store::client::{block_on, disconnect};
 use leasehold::Detached;
 use serde::Serialize;
 use std::time::Duration;
@@ -31,9 +31,9 @@ struct AcquireOutput {
 
 /// Acquires and detaches the lock, and prints its claim id.
 pub fn acquire(args: Acquire) -> Result<Code, Fault> {
-    let (granted, waiting) = (grant(&args), args.waiting.options());
+    let (granted, waiting) = (grant(&args), args.waiting.to_options());
     let is_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
-    let answer = match granted.map_err(|fault| waiting.as_asked(fault)) {
+    let answer = match granted.map_err(|fault| waiting.apply_busy_exit(fault)) {
         Ok(answer) => answer,
         Err(fault) => {
             if !args.json {
@@ -44,13 +44,13 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
         }
     };
     let text = if args.json {
-        json(&answer)
+        to_json(&answer)
     } else {
         format!("claim={}\ntoken={}\n", answer.claim, answer.token)
     };
     // A closed pipe is an error too: without the claim id, the lock could not be released.
     if let Err(error) = write_all(&text) {
-        let ended = on_runtime(give_back(&answer)).is_ok();
+        let ended = block_on(give_back(&answer)).is_ok();
         let so = if ended {
             "so the lock was released"
         } else {
@@ -64,7 +64,7 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
 
 async fn give_back(answer: &AcquireOutput) -> Result<(), Fault> {
     let client = answer.store.connect(None).await?;
-    client.claimed(&answer.name, claim(&answer.claim)?)?.release().await?;
+    client.claimed(&answer.name, parse_claim(&answer.claim)?)?.release().await?;
     disconnect(client).await;
     Ok(())
 }
@@ -81,13 +81,13 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
 }
 
 fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
-    signals::block(&signals::FORWARDED).map_err(refused)?;
-    let store = Store::choose(&args.store.options())?;
+    signals::block(&signals::FORWARDED).map_err(os_fault)?;
+    let store = Store::choose(&args.store.to_options())?;
     if store.fallback().is_some() {
         let why = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
         return Err(Fault::usage(why));
     }
-    let detached = on_runtime(detach(args, &store))?;
+    let detached = block_on(detach(args, &store))?;
     Ok(AcquireOutput {
         name: detached.resource.to_string(),
         claim: detached.claim.to_string(),
@@ -98,13 +98,17 @@ fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
 }
 
 async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
-    let signals = Signals::open().map_err(refused)?;
-    let lock = args.policy.options(args.share.into());
+    let signals = Signals::open().map_err(os_fault)?;
+    let lock = args.policy.to_options(args.share.into());
     let request = LockRequest {
         lock,
-        waiting: args.waiting.options(),
-        program: format!("{PROGRAM}{}--ttl {}", lock.share, humantime::format_duration(lock.ttl())),
-        reopens: false,
+        waiting: args.waiting.to_options(),
+        program: format!(
+            "{PROGRAM_PREFIX}{}--ttl {}",
+            lock.share,
+            humantime::format_duration(lock.ttl())
+        ),
+        skips_cooldown: false,
         is_candidate: false,
         quiet: args.store.quiet,
     };
@@ -112,7 +116,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
     let guard = match client.acquire(&args.name, &signals).await {
         Ok(guard) => guard,
         Err(fault) => {
-            client.give_up().await;
+            client.abort().await;
             return Err(fault);
         }
     };
@@ -120,7 +124,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
     // If the store stops responding, `detach` takes a whole TTL. Dropping it releases the lock.
     let detaching = async {
         let detached = timeout(limit, guard.detach()).await;
-        Ok(detached.map_err(|_| client.silent(&args.name))??)
+        Ok(detached.map_err(|_| client.timeout_fault(&args.name))??)
     };
     let detached = unless_signalled(&signals, detaching).await;
     client.disconnect().await;

@@ -1,8 +1,8 @@
 //! `leasehold doctor`: finds risks to locks in a store and on this host, and suggests fixes.
 
 use crate::args::Doctor;
-use crate::checkup::checks;
 use crate::checkup::report::{Detail, Report};
+use crate::checkup::run_checks;
 use crate::output::exit::Code;
 use crate::output::fault::Fault;
 use crate::output::stdout::{print_as, print_json};
@@ -10,12 +10,12 @@ use crate::store::Store;
 
 /// Runs the checks, and prints the findings.
 pub fn doctor(args: Doctor) -> Result<Code, Fault> {
-    let store = Store::choose_any(&args.store.options())?;
-    let report = match checks(&store, false) {
+    let store = Store::choose_any(&args.store.to_options())?;
+    let report = match run_checks(&store, false) {
         Ok(checks) => Report::new(&store, checks),
         // With `--json`, print a report even on failure. The error still goes to stderr.
         Err(fault) if args.json => {
-            print_json(&Report::of_fault(&store, &fault))?;
+            print_json(&Report::from_fault(&store, &fault))?;
             return Err(fault);
         }
         Err(fault) => return Err(fault),
@@ -25,6 +25,6 @@ pub fn doctor(args: Doctor) -> Result<Code, Fault> {
         (_, true) => Detail::Verbose,
         _ => Detail::Plain,
     };
-    print_as(args.json, &report, &report.text(detail))?;
+    print_as(args.json, &report, &report.to_text(detail))?;
     Ok(report.exit_code())
 }

@@ -6,14 +6,15 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::output::stdout::print_as;
 use crate::output::view::{self, LockView};
-use crate::store::client::{choose_store, request};
+use crate::store::client::{choose_store, request_once};
 use leasehold::diagnose::text::quoted;
 
 /// Prints one lock.
 pub fn inspect(args: Inspect) -> Result<Code, Fault> {
-    let store = choose_store(&args.store.options())?;
-    let seen = request(store.connect_read_only(), async |client| client.inspect(&args.name).await)?;
-    print_as(args.json, &LockView::from(&seen), &view::inspect(&seen))?;
+    let store = choose_store(&args.store.to_options())?;
+    let seen =
+        request_once(store.connect_read_only(), async |client| client.inspect(&args.name).await)?;
+    print_as(args.json, &LockView::from(&seen), &view::inspect_table(&seen))?;
     let is_free = seen.holders.is_empty() && seen.waiters.is_empty();
     if is_free && !args.store.quiet && args.name.contains(['*', '?']) {
         print_message(format_args!(

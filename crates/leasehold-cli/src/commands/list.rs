@@ -7,13 +7,13 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::output::stdout::{print, print_json};
 use crate::output::view::{self, LockView};
-use crate::store::client::{choose_store, request};
+use crate::store::client::{choose_store, request_once};
 use leasehold::Client;
 
 /// Prints all locks whose name matches.
 pub fn list(args: List) -> Result<Code, Fault> {
-    let store = choose_store(&args.store.options())?;
-    let mut seen = request(store.connect_read_only(), Client::list)?;
+    let store = choose_store(&args.store.to_options())?;
+    let mut seen = request_once(store.connect_read_only(), Client::list)?;
     if let Some(pattern) = &args.pattern {
         seen.retain(|seen| matches(pattern, seen.resource.as_str()));
     }
@@ -27,7 +27,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
             );
         }
     } else {
-        print(&view::list(&seen))?;
+        print(&view::list_table(&seen))?;
     }
     Ok(exit::OK)
 }

@@ -2,7 +2,7 @@
 
 use crate::args::{self, Cli};
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::print;
 use clap::CommandFactory;
 use clap_mangen::Man;
@@ -15,7 +15,7 @@ pub fn man(args: args::Man) -> Result<Code, Fault> {
         return Ok(exit::OK);
     }
     let mut text = Vec::new();
-    Man::new(Cli::command()).render(&mut text).map_err(refused)?;
+    Man::new(Cli::command()).render(&mut text).map_err(os_fault)?;
     print(&String::from_utf8_lossy(&text))?;
     Ok(exit::OK)
 }

@@ -1,13 +1,13 @@
 //! `leasehold release`: releases a lock by its claim id, or revokes it.
 
-use crate::args::{Release, claim};
+use crate::args::{Release, parse_claim};
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
-use crate::output::released::{NOT_HELD, sentence, word};
+use crate::output::released::{NOT_HELD_REASON, release_label, release_text};
 use crate::output::stderr::printable;
 use crate::output::stdout::{print, print_as, print_json};
 use crate::store::client::with_client;
-use crate::store::revoke::{FOREIGN, revoke, revoked_text};
+use crate::store::revoke::{FOREIGN_KEY_MESSAGE, revoke, revoked_text};
 use leasehold::{Client, Released};
 use serde::Serialize;
 
@@ -30,14 +30,14 @@ pub fn release(args: Release) -> Result<Code, Fault> {
 }
 
 fn own(args: &Release, text: &str) -> Result<Code, Fault> {
-    let (name, claim) = (&args.name, claim(text)?);
+    let (name, claim) = (&args.name, parse_claim(text)?);
     let releasing = async |client: &Client| client.claimed(name, claim)?.release().await;
-    let released = with_client(&args.store.options(), releasing)?;
+    let released = with_client(&args.store.to_options(), releasing)?;
     let by = match released {
         Released::Taken { by } => by.map(|by| by.to_string()),
         _ => None,
     };
-    let output = ReleaseOutput { name, answer: word(&released), by, holds: None };
+    let output = ReleaseOutput { name, answer: release_label(&released), by, holds: None };
     print_as(args.json, &output, &(answer(&released) + "\n"))?;
     Ok(if released == Released::Released { exit::OK } else { exit::LOST })
 }
@@ -45,7 +45,7 @@ fn own(args: &Release, text: &str) -> Result<Code, Fault> {
 fn force(args: &Release) -> Result<Code, Fault> {
     let (name, now) = (&args.name, args.now);
     let revoked =
-        with_client(&args.store.options(), async |client| revoke(client, name, now).await)?;
+        with_client(&args.store.to_options(), async |client| revoke(client, name, now).await)?;
     if args.json {
         let answer = if revoked.is_foreign { "foreign" } else { "revoked" };
         print_json(&ReleaseOutput { name, answer, by: None, holds: Some(revoked.holds) })?;
@@ -53,7 +53,10 @@ fn force(args: &Release) -> Result<Code, Fault> {
         print(&format!("{}\n", revoked_text(revoked, now)))?;
     }
     if revoked.is_foreign {
-        return Err(Fault::usage(format!("{} was not revoked: {FOREIGN}", printable(name))));
+        return Err(Fault::usage(format!(
+            "{} was not revoked: {FOREIGN_KEY_MESSAGE}",
+            printable(name)
+        )));
     }
     Ok(exit::OK)
 }
@@ -63,7 +66,7 @@ fn answer(released: &Released) -> String {
     match released {
         Released::Released => "released".into(),
         Released::Taken { by: Some(by) } => format!("taken by {by} (the lease had already ended)"),
-        Released::Gone => format!("gone ({NOT_HELD})"),
-        _ => format!("{} ({})", word(released), sentence(released)),
+        Released::Gone => format!("gone ({NOT_HELD_REASON})"),
+        _ => format!("{} ({})", release_label(released), release_text(released)),
     }
 }

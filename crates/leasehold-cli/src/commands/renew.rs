@@ -1,10 +1,10 @@
 //! `leasehold renew`: extends the lease of a lock from `leasehold acquire`.
 
-use crate::args::{Renew, claim};
-use crate::lease::detached::{latest_hold, ttl_of};
+use crate::args::{Renew, parse_claim};
+use crate::lease::detached::{latest_hold, recorded_ttl};
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
-use crate::output::released::NOT_HELD;
+use crate::output::released::NOT_HELD_REASON;
 use crate::output::stdout::print_as;
 use crate::output::view::millis;
 use crate::store::client::with_client;
@@ -23,12 +23,12 @@ struct RenewOutput {
 
 /// Renews the lease, and prints the time left on it.
 pub fn renew(args: Renew) -> Result<Code, Fault> {
-    let claim = claim(&args.claim)?;
+    let claim = parse_claim(&args.claim)?;
     let left =
-        with_client(&args.store.options(), async |client| lengthen(client, &args, claim).await)?;
+        with_client(&args.store.to_options(), async |client| lengthen(client, &args, claim).await)?;
     let (answer, text) = match left {
         Some(left) => ("renewed", format!("renewed for {}\n", humane(left))),
-        None => ("lost", format!("lost ({NOT_HELD})\n")),
+        None => ("lost", format!("lost ({NOT_HELD_REASON})\n")),
     };
     let lease_left_ms = left.map(millis);
     let output = RenewOutput { name: args.name, claim: args.claim, answer, lease_left_ms };
@@ -44,7 +44,7 @@ async fn lengthen(
 ) -> Result<Option<Duration>, Error> {
     let before = client.inspect(&args.name).await?;
     let holder = latest_hold(&before, claim);
-    let ttl = args.ttl.unwrap_or_else(|| ttl_of(holder));
+    let ttl = args.ttl.unwrap_or_else(|| recorded_ttl(holder));
     let renewed = client.claimed(&args.name, claim)?.renew(ttl).await?;
     // The store never shortens a lease.
     let left = holder.and_then(|holder| holder.lease_left).unwrap_or_default();

@@ -13,17 +13,17 @@ pub fn run(args: Run) -> Code {
     run::run(&RunPlan {
         names: args.names,
         claim: args.claim,
-        store: args.store.options(),
+        store: args.store.to_options(),
         request: LockRequest {
-            lock: LockOptions { renew, ..args.policy.options(args.share.into()) },
-            waiting: args.waiting.options(),
-            program: run::program(&args.command),
-            reopens: args.reopen,
+            lock: LockOptions { renew, ..args.policy.to_options(args.share.into()) },
+            waiting: args.waiting.to_options(),
+            program: run::program_name(&args.command),
+            skips_cooldown: args.reopen,
             is_candidate: false,
             quiet: args.store.quiet,
         },
         command: args.command,
-        kills: args.on_lost == OnLost::Kill,
+        kill_on_loss: args.on_lost == OnLost::Kill,
         grace: args.grace,
         max_runtime: args.max_runtime,
         leftovers: match (args.wait_tree, args.leave_tree) {

@@ -2,12 +2,12 @@
 
 use crate::args::Watch;
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::write_all;
 use crate::output::view::{self, ClaimView, timestamp};
 use crate::store::Store;
-use crate::store::client::{choose_store, disconnect, on_runtime};
-use crate::store::outages::Outages;
+use crate::store::client::{block_on, choose_store, disconnect};
+use crate::store::outages::OutageReporter;
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, LeaderChanges};
 use serde::Serialize;
 use std::io;
@@ -29,8 +29,8 @@ struct HolderChange<'a> {
 
 /// Prints the current holder and each later one, until stdout is closed.
 pub fn watch(args: Watch) -> Result<Code, Fault> {
-    let store = choose_store(&args.store.options())?;
-    on_runtime(async {
+    let store = choose_store(&args.store.to_options())?;
+    block_on(async {
         let client = connect(&store, args.store.quiet).await?;
         let ended = tokio::select! {
             ended = follow(&args, &client) => ended,
@@ -43,10 +43,10 @@ pub fn watch(args: Watch) -> Result<Code, Fault> {
 
 /// Connects, and retries while the store is unavailable.
 async fn connect(store: &Store, is_quiet: bool) -> Result<Client, Error> {
-    let outages = Outages::new(store, is_quiet);
+    let outages = OutageReporter::new(store, is_quiet);
     loop {
         match store.connect_read_only().await {
-            Err(error) if error.kind() == ErrorKind::Unavailable => outages.failed(&error),
+            Err(error) if error.kind() == ErrorKind::Unavailable => outages.on_failure(&error),
             answer => return answer,
         }
         sleep(PAUSE).await;
@@ -61,19 +61,19 @@ async fn follow(args: &Watch, client: &Client) -> Result<Code, Fault> {
         match write_all(&line(args, holder.as_ref())) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(exit::OK),
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(os_fault(error)),
         }
     }
 }
 
 /// Warns the user while the store is unavailable, since the last line may then be out of date.
 async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
-    let outages = Outages::new(store, args.store.quiet);
+    let outages = OutageReporter::new(store, args.store.quiet);
     loop {
         sleep(PAUSE).await;
         match client.inspect(&args.name).await {
-            Ok(_) => outages.answered(),
-            Err(error) => outages.failed(&error),
+            Ok(_) => outages.on_reply(),
+            Err(error) => outages.on_failure(&error),
         }
     }
 }

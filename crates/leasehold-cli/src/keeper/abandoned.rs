@@ -1,8 +1,8 @@
 //! Releases the locks of a `leasehold` process that was killed.
 
 use super::messages::HeldLock;
-use crate::os::{now, runtime};
-use crate::output::released::no_cooldown;
+use crate::os::{new_runtime, now};
+use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
 use crate::store::client::disconnect;
 use crate::store::{Store, notices};
@@ -16,13 +16,13 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After this many, the store counts as down and the remaining locks are left to expire.
-const MAX_TIMEOUTS: u32 = 3;
+const MAX_TIMEOUTS_IN_A_ROW: u32 = 3;
 
 /// Releases the locks by their claims. The `--min-hold` cooldown applies only if the job `is_done`,
 /// so that another host can run an unfinished job. A release that starts a cooldown is retried
 /// until `deadline`, when the leases expire.
 pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
-    let (Some(first), Ok(runtime)) = (holds.first(), runtime()) else { return };
+    let (Some(first), Ok(runtime)) = (holds.first(), new_runtime()) else { return };
     let cooldown_end = Instant::from_nanos(if is_done { first.closed_until_ns } else { 0 });
     let starts_cooldown = now() < cooldown_end;
     let retry_until = if starts_cooldown { deadline } else { now() };
@@ -37,7 +37,7 @@ pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
         are_released == Some(true)
     });
     if starts_cooldown && !are_released {
-        print_message(format_args!("warning: {}", no_cooldown(&first.name)));
+        print_message(format_args!("warning: {}", cooldown_warning(&first.name)));
     }
     runtime.shutdown_background();
 }
@@ -60,21 +60,21 @@ async fn release_all(
 ) -> Option<bool> {
     let (mut are_released, mut timeouts) = (true, 0);
     for hold in holds {
-        let keep = cooldown_end.since(now()).max(Duration::from_millis(hold.delay_ms));
+        let cooldown = cooldown_end.since(now()).max(Duration::from_millis(hold.delay_ms));
         let limit = RELEASE_TIMEOUT.max(retry_until.since(now()));
-        let released = timeout(limit, release_claim(client, hold, keep)).await;
+        let released = timeout(limit, release_claim(client, hold, cooldown)).await;
         are_released &= released == Ok(Some(Released::Released));
         timeouts = if released.is_err() { timeouts + 1 } else { 0 };
-        if timeouts == MAX_TIMEOUTS {
+        if timeouts == MAX_TIMEOUTS_IN_A_ROW {
             break;
         }
     }
     (timeouts == 0).then_some(are_released)
 }
 
-async fn release_claim(client: &Client, hold: &HeldLock, keep: Duration) -> Option<Released> {
+async fn release_claim(client: &Client, hold: &HeldLock, cooldown: Duration) -> Option<Released> {
     let claimed = client.claimed(&hold.name, hold.claim.parse().ok()?).ok()?;
-    claimed.release_abandoned_retrying(keep, is_outage).await.ok()
+    claimed.release_abandoned_retrying(cooldown, is_outage).await.ok()
 }
 
 fn is_outage(error: &Error) -> bool {

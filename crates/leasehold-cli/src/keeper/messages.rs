@@ -1,6 +1,6 @@
 //! The messages between `leasehold` and its keeper: first the setup, then requests and events.
 
-use super::rules::EndingTimes;
+use super::rules::KillTimes;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -11,7 +11,7 @@ pub struct KeeperSetup {
     /// The lease's first deadline, in nanoseconds of CLOCK_BOOTTIME.
     pub deadline_ns: u64,
     /// When the process tree gets SIGTERM and SIGKILL.
-    pub times: EndingTimes,
+    pub times: KillTimes,
     /// False for `--on-lost warn`.
     pub kills: bool,
     /// How long the command may run.
@@ -47,7 +47,7 @@ pub struct HeldLock {
 
 /// A request from `leasehold` to its keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeeperOrder {
+pub enum KeeperRequest {
     /// The lease was renewed until this instant of CLOCK_BOOTTIME, in nanoseconds.
     Renewed(u64),
     /// The store no longer has the lease.
@@ -99,7 +99,7 @@ pub enum KeeperEvent {
 /// The outcome of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CommandEnd {
+pub enum CommandOutcome {
     /// The command exited with this code.
     Exited(i32),
     /// This signal terminated the command.
@@ -108,17 +108,17 @@ pub enum CommandEnd {
     NotStarted(i32),
 }
 
-impl CommandEnd {
+impl CommandOutcome {
     /// Returns true if the command finished its job, so that the `--min-hold` cooldown applies.
-    pub fn is_done(self, with_failures: bool) -> bool {
+    pub fn is_done(self, failure_is_done: bool) -> bool {
         match self {
-            CommandEnd::Exited(0) => true,
+            CommandOutcome::Exited(0) => true,
             // A shell reports a child that a signal terminated as 128 + the signal.
-            CommandEnd::Exited(129..=159) => false,
+            CommandOutcome::Exited(129..=159) => false,
             // On Windows, these are the codes of a crash and of Ctrl-C.
-            CommandEnd::Exited(code) if code as u32 >> 16 == 0xC000 => false,
-            CommandEnd::Exited(_) => with_failures,
-            CommandEnd::Killed(_) | CommandEnd::NotStarted(_) => false,
+            CommandOutcome::Exited(code) if code as u32 >> 16 == 0xC000 => false,
+            CommandOutcome::Exited(_) => failure_is_done,
+            CommandOutcome::Killed(_) | CommandOutcome::NotStarted(_) => false,
         }
     }
 }

@@ -11,4 +11,4 @@ pub mod standby;
 #[cfg_attr(windows, path = "windows/mod.rs")]
 mod system;
 
-pub use system::{HIDDEN, handle, main, tree};
+pub use system::{SUBCOMMAND, handle, main, tree};

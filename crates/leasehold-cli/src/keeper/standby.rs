@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::process::{Child, ExitCode, Stdio};
 
 /// The hidden subcommand that runs a standby: `leasehold __standby FD`.
-pub const HIDDEN: &str = "__standby";
+pub const SUBCOMMAND: &str = "__standby";
 
 /// A running standby. Dropping it kills the process, which must happen before the command starts:
 /// the standby would release the locks without waiting for the command's processes.
@@ -28,7 +28,7 @@ impl Standby {
     /// Fails if the process or its socket cannot be created.
     pub fn start(hold: &HeldLock) -> io::Result<Standby> {
         // A signal to the process group of the run must not reach it.
-        let (process, socket) = child_process::start_apart(HIDDEN, hold, |standby| {
+        let (process, socket) = child_process::start_in_new_group(SUBCOMMAND, hold, |standby| {
             standby.stdin(Stdio::null()).stdout(Stdio::null());
         })?;
         Ok(Standby { process, socket })
@@ -36,7 +36,7 @@ impl Standby {
 
     /// Adds a lock. If the standby has died, a killed run leaves that lock to expire.
     pub fn add(&mut self, hold: &HeldLock) {
-        let _ = self.socket.write_all(&json_lines::line(hold));
+        let _ = self.socket.write_all(&json_lines::encode(hold));
     }
 }
 
@@ -58,14 +58,14 @@ pub fn main(args: &[OsString]) -> ExitCode {
         }
     };
     // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
-    let holds = std::iter::from_fn(|| json_lines::next::<HeldLock>(&mut received));
+    let holds = std::iter::from_fn(|| json_lines::decode_next::<HeldLock>(&mut received));
     let holds: Vec<_> = holds.map(|hold| HeldLock { delay_ms: 0, ..hold }).collect();
     abandoned::release(&holds, false, crate::os::now());
     ExitCode::SUCCESS
 }
 
 fn read_until_parent_dies(args: &[OsString]) -> io::Result<Vec<u8>> {
-    let mut socket = child_process::parent(args.first().ok_or(ErrorKind::InvalidInput)?)?;
+    let mut socket = child_process::parent_link(args.first().ok_or(ErrorKind::InvalidInput)?)?;
     signals::block_all()?;
     let mut received = Vec::new();
     socket.read_to_end(&mut received)?;

@@ -1,6 +1,6 @@
 //! Acquires a lock for a command: connects, waits, reports the holder, and aborts on a signal.
 
-use super::lock::{CapacityWarning, lock};
+use super::lock::{CapacityWarning, build_lock};
 use super::nested;
 use crate::args::options::{LockOptions, Wait, WaitOptions};
 use crate::os::now;
@@ -11,8 +11,8 @@ use crate::output::stderr::print_message;
 use crate::output::view;
 use crate::store::Store;
 use crate::store::client::disconnect;
-use crate::store::notices::MOST_NOTICES;
-use crate::store::outages::Outages;
+use crate::store::notices::MAX_NOTICES;
+use crate::store::outages::OutageReporter;
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy, Inspection,
     Instant, Notice, Observed, Observer, What,
@@ -26,23 +26,23 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
-const WORTH_A_WORD: Duration = Duration::from_millis(300);
+const WAIT_MESSAGE_DELAY: Duration = Duration::from_millis(300);
 
 /// When a wait is reported to monitors as blocked: if the process holds other locks, and so may be
 /// deadlocked, and if it holds none.
-const BLOCKED_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
+const BLOCKED_NOTICE_DELAY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
 
 /// How often a waiting nested run checks which outer runs it blocks.
 const NESTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
-const LATE: Duration = Duration::from_millis(600);
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(600);
 
 /// Bounds the lookup of the holder after the wait has timed out.
-const LAST_LOOK: Duration = Duration::from_millis(300);
+const INSPECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// With less time left, a further lock gets one attempt, since a timeout could precede the reply.
-const SHORTEST_WAIT: Duration = Duration::from_millis(100);
+const MIN_WAIT_TIME: Duration = Duration::from_millis(100);
 
 /// How a command acquires its locks.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub struct LockRequest {
     /// The program name that others see for the holder.
     pub program: String,
     /// True if a `--min-hold` cooldown is cancelled first (`--reopen`).
-    pub reopens: bool,
+    pub skips_cooldown: bool,
     /// True for `elect`, which waits as a standby and campaigns again after a loss.
     pub is_candidate: bool,
     /// True if only errors are printed.
@@ -68,24 +68,24 @@ pub struct LockClient<'a> {
     /// The store.
     pub store: &'a Store,
     /// Reports outages of the store to the user.
-    pub outages: Arc<Outages>,
+    pub outages: Arc<OutageReporter>,
     client: Option<Client>,
     /// The start of the wait, which all locks share.
-    begun: Instant,
+    started: Instant,
     /// The deadline of the latest acquire.
-    limit: Instant,
-    observer: Arc<RequestFailures>,
-    futile: UnboundedReceiver<Error>,
+    deadline: Instant,
+    observer: Arc<FailureObserver>,
+    fatal: UnboundedReceiver<Error>,
 }
 
 impl<'a> LockClient<'a> {
     /// Starts the wait, without connecting.
     pub fn new(request: &'a LockRequest, store: &'a Store) -> LockClient<'a> {
-        let outages = Arc::new(Outages::new(store, request.quiet));
-        let (sender, futile) = unbounded_channel();
-        let observer = Arc::new(RequestFailures { outages: Arc::clone(&outages), futile: sender });
-        let (begun, limit) = (now(), Instant::FAR);
-        LockClient { request, store, outages, client: None, begun, limit, observer, futile }
+        let outages = Arc::new(OutageReporter::new(store, request.quiet));
+        let (sender, fatal) = unbounded_channel();
+        let observer = Arc::new(FailureObserver { outages: Arc::clone(&outages), fatal: sender });
+        let (started, deadline) = (now(), Instant::FAR);
+        LockClient { request, store, outages, client: None, started, deadline, observer, fatal }
     }
 
     /// Acquires the lock `name`. After an error, [`LockClient::abort`] completes the withdrawal.
@@ -95,40 +95,40 @@ impl<'a> LockClient<'a> {
     pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
         let trimmed = name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         // `cmd.exe` keeps single quotes, and env files keep both kinds.
-        let unquoted = ['\'', '"'].iter().find_map(|it| name.strip_prefix(*it)?.strip_suffix(*it));
-        let (cause, meant) =
-            unquoted.map_or(("white space surrounds", trimmed), |meant| ("quotes surround", meant));
-        if meant != name && !self.request.quiet {
+        let unquoted = ['\'', '"'].iter().find_map(|q| name.strip_prefix(*q)?.strip_suffix(*q));
+        let (cause, intended) = unquoted
+            .map_or(("white space surrounds", trimmed), |intended| ("quotes surround", intended));
+        if intended != name && !self.request.quiet {
             print_message(format_args!(
-                "warning: {cause} the name, so this is a different lock from {meant}"
+                "warning: {cause} the name, so this is a different lock from {intended}"
             ));
         }
         // A single attempt has no timeout here, since a distant store replies late.
         let is_one_attempt = self.request.waiting.wait == Wait::For(Duration::ZERO);
         let time_left = self.time_left().filter(|_| !is_one_attempt);
-        self.limit = time_left.map_or(Instant::FAR, |left| now() + left + LATE);
-        let in_time = async {
-            let waiting = timeout(self.limit.since(now()), self.connect_and_wait(name));
-            waiting.await.unwrap_or_else(|_| Err(self.silent(name)))
+        self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + TIMEOUT_MARGIN);
+        let with_timeout = async {
+            let waiting = timeout(self.deadline.since(now()), self.connect_and_wait(name));
+            waiting.await.unwrap_or_else(|_| Err(self.timeout_fault(name)))
         };
-        unless_signalled(signals, in_time).await
+        unless_signalled(signals, with_timeout).await
     }
 
     async fn connect_and_wait(&mut self, name: &str) -> Result<Guard, Fault> {
         let (request, is_first) = (self.request, self.client.is_none());
         let client = self.connect(name).await?;
-        let lock = lock(&client, name, &request.lock)?.full_ttl(true);
+        let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
         if let Some(warning) = client.lock_warning(name).filter(|_| !request.quiet) {
             print_message(format_args!("warning: {warning}"));
         }
-        if request.reopens {
+        if request.skips_cooldown {
             client.reopen(name).await?;
         }
         // Discard the failures of an earlier lock, which was granted after all.
-        while self.futile.try_recv().is_ok() {}
-        let is_too_short = |left| !is_first && left < SHORTEST_WAIT;
+        while self.fatal.try_recv().is_ok() {}
+        let is_too_short = |left| !is_first && left < MIN_WAIT_TIME;
         let time_left = self.time_left();
-        let granting = async {
+        let acquiring = async {
             match time_left {
                 None => lock.acquire().await.map(Some),
                 Some(left) if is_too_short(left) => lock.acquire_timeout(Duration::ZERO).await,
@@ -136,18 +136,18 @@ impl<'a> LockClient<'a> {
             }
         };
         let granted = tokio::select! {
-            granted = report_wait(request, name, &client, granting) => granted?,
-            never = post_blocked(&client, BLOCKED_AFTER[usize::from(is_first)]), if !request.is_candidate => match never {},
-            Some(error) = self.futile.recv() => return Err(error.into()),
+            granted = report_wait(request, name, &client, acquiring) => granted?,
+            never = post_blocked(&client, BLOCKED_NOTICE_DELAY[usize::from(is_first)]), if !request.is_candidate => match never {},
+            Some(error) = self.fatal.recv() => return Err(error.into()),
         };
         if let Some(guard) = granted {
             return Ok(guard);
         }
-        let why = match timeout(LAST_LOOK, client.inspect(name)).await {
+        let reason = match timeout(INSPECT_TIMEOUT, client.inspect(name)).await {
             Ok(Ok(inspection)) => view::holder_text(&inspection),
             _ => "held by another client".into(),
         };
-        Err(Fault::new(exit::BUSY, format!("{name} was not granted: {why}")))
+        Err(Fault::new(exit::BUSY, format!("{name} was not granted: {reason}")))
     }
 
     /// Returns the client, to acquire `name`. If the store is down, retries while the wait lasts.
@@ -158,33 +158,33 @@ impl<'a> LockClient<'a> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
-        let mut pause = Duration::from_millis(100);
-        let (mut time_for_attempt, mut last) = (Duration::MAX, None);
+        let mut backoff = Duration::from_millis(100);
+        let (mut attempt_timeout, mut last_error) = (Duration::MAX, None);
         loop {
-            let is_first = last.is_none();
-            let attempt = timeout(time_for_attempt, self.store.connect_by(self.builder())).await;
-            let error = match (attempt, last) {
+            let is_first = last_error.is_none();
+            let attempt = timeout(attempt_timeout, self.store.connect_with(self.builder())).await;
+            let error = match (attempt, last_error) {
                 (Ok(Ok(client)), _) => {
-                    self.warn_of_settings(&client);
+                    self.print_store_warnings(&client);
                     return Ok(self.client.insert(client).clone());
                 }
                 (Ok(Err(error)), _) | (Err(_), Some(error)) => error,
-                (Err(_), None) => return Err(self.silent(name)),
+                (Err(_), None) => return Err(self.timeout_fault(name)),
             };
             let time_left = self.time_left().unwrap_or(Duration::MAX);
-            let may_pass = error.kind() == ErrorKind::Unavailable && !is_futile(&error);
-            if !may_pass || time_left.is_zero() {
+            let is_transient = error.kind() == ErrorKind::Unavailable && !is_fatal(&error);
+            if !is_transient || time_left.is_zero() {
                 return Err(error.into());
             }
             if is_first && !self.request.quiet {
-                let why = Fault::from(error.clone()).message;
-                print_message(format_args!("waiting for the store: {why}"));
+                let reason = Fault::from(error.clone()).message;
+                print_message(format_args!("waiting for the store: {reason}"));
             }
-            sleep(pause.min(time_left)).await;
+            sleep(backoff.min(time_left)).await;
             // The last attempt may start at the timeout, and finishes within the margin.
-            time_for_attempt = time_left.saturating_sub(pause).saturating_add(LATE / 2);
-            last = Some(error);
-            pause = (pause * 2).min(Duration::from_secs(2));
+            attempt_timeout = time_left.saturating_sub(backoff).saturating_add(TIMEOUT_MARGIN / 2);
+            last_error = Some(error);
+            backoff = (backoff * 2).min(Duration::from_secs(2));
         }
     }
 
@@ -196,7 +196,7 @@ impl<'a> LockClient<'a> {
     }
 
     /// Prints each warning only once, since `elect` connects again for each term.
-    fn warn_of_settings(&self, client: &Client) {
+    fn print_store_warnings(&self, client: &Client) {
         if !self.request.quiet {
             client.warnings().iter().for_each(|warning| self.store.warn_once(warning));
         }
@@ -206,18 +206,18 @@ impl<'a> LockClient<'a> {
     pub fn time_left(&self) -> Option<Duration> {
         match self.request.waiting.wait {
             Wait::Forever => None,
-            Wait::For(wait) => Some(wait.saturating_sub(now().since(self.begun))),
+            Wait::For(wait) => Some(wait.saturating_sub(now().since(self.started))),
         }
     }
 
     /// Returns the fault for a store that did not respond before the timeout.
-    pub fn silent(&self, name: &str) -> Fault {
+    pub fn timeout_fault(&self, name: &str) -> Fault {
         let message = format!("{name} was not granted: {} does not answer", self.store.title());
         Fault { code: exit::UNAVAILABLE, message }
     }
 
     /// Returns the client if it is connected.
-    pub fn connected(&self) -> Option<&Client> {
+    pub fn connected_client(&self) -> Option<&Client> {
         self.client.as_ref()
     }
 
@@ -229,9 +229,10 @@ impl<'a> LockClient<'a> {
     }
 
     /// Disconnects after a failed acquire, within its timeout.
-    pub async fn give_up(self) {
+    pub async fn abort(self) {
         // The withdrawal was sent. Its reply changes nothing.
-        let _ = timeout(self.limit.since(now()).max(LATE / 9), self.disconnect()).await;
+        let _ =
+            timeout(self.deadline.since(now()).max(TIMEOUT_MARGIN / 9), self.disconnect()).await;
     }
 }
 
@@ -245,30 +246,32 @@ pub async fn unless_signalled<T>(
 ) -> Result<T, Fault> {
     tokio::select! {
         biased;
-        answer = work => answer,
-        signal = signals.end() => {
+        result = work => result,
+        signal = signals.next_terminating() => {
             let message = format!("the wait was cancelled by {}", signals::name(signal.signal));
-            Err(Fault { code: Code::of_received(signal), message })
+            Err(Fault { code: Code::from_received(signal), message })
         }
     }
 }
 
 /// Reports outages of the store, and forwards fatal errors to the waiting acquire.
 #[derive(Debug)]
-struct RequestFailures {
-    outages: Arc<Outages>,
-    futile: UnboundedSender<Error>,
+struct FailureObserver {
+    outages: Arc<OutageReporter>,
+    fatal: UnboundedSender<Error>,
 }
 
-impl Observer for RequestFailures {
+impl Observer for FailureObserver {
     fn saw(&self, event: &Observed) {
         match &event.what {
-            What::RequestFailed(error) if is_futile(error) => {
+            What::RequestFailed(error) if is_fatal(error) => {
                 // After the wait, the receiver is gone.
-                let _ = self.futile.send(error.clone());
+                let _ = self.fatal.send(error.clone());
             }
-            What::RequestFailed(error) | What::RenewalFailed(error) => self.outages.failed(error),
-            What::Granted(_) | What::Renewed | What::Waiting { .. } => self.outages.answered(),
+            What::RequestFailed(error) | What::RenewalFailed(error) => {
+                self.outages.on_failure(error)
+            }
+            What::Granted(_) | What::Renewed | What::Waiting { .. } => self.outages.on_reply(),
             _ => {}
         }
     }
@@ -276,7 +279,7 @@ impl Observer for RequestFailures {
 
 /// True if waiting cannot help: this host's disk is full (and the command may be the one that would
 /// free space), or this process is out of file descriptors.
-fn is_futile(error: &Error) -> bool {
+fn is_fatal(error: &Error) -> bool {
     std::iter::successors(error.source(), |error| (*error).source())
         .filter_map(|error| error.downcast_ref::<io::Error>())
         .any(|error| {
@@ -293,10 +296,10 @@ async fn report_wait<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let reporting = async {
-        sleep(WORTH_A_WORD).await;
+        sleep(WAIT_MESSAGE_DELAY).await;
         if !request.quiet {
             let inspection =
-                client.inspect(name).await.map(|inspection| obstacle(request, &inspection));
+                client.inspect(name).await.map(|inspection| wait_reason(request, &inspection));
             print_message(format_args!(
                 "waiting for {name}: {}",
                 inspection.unwrap_or_else(|error| Fault::from(error).message)
@@ -306,7 +309,7 @@ async fn report_wait<T>(
         post_nesting(client).await
     };
     tokio::select! {
-        done = work => done,
+        output = work => output,
         never = reporting => match never {},
     }
 }
@@ -320,28 +323,29 @@ async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
 
 /// Tells monitors which outer runs this wait blocks, so that they can find deadlocks among them.
 async fn post_nesting(client: &Client) -> Infallible {
-    let (mut last, mut posted) = (Vec::new(), Vec::new());
+    let (mut last_error, mut posted) = (Vec::new(), Vec::new());
     while !nested::outer_locks().is_empty() {
         let runs = nested::blocked_runs();
         // One check is not enough: a script may be between two of its commands.
-        if runs != last {
+        if runs != last_error {
             posted.clear();
         } else if posted.is_empty() && !runs.is_empty() {
-            let inside = runs.iter().take(MOST_NOTICES).copied().map(Notice::Inside);
+            let inside = runs.iter().take(MAX_NOTICES).copied().map(Notice::Inside);
             for notice in inside.chain([Notice::Blocked]) {
                 posted.extend(client.post(notice).await.ok().flatten());
             }
         }
-        last = runs;
+        last_error = runs;
         sleep(NESTING_INTERVAL).await;
     }
     pending().await
 }
 
 /// Describes what the claim waits for: the holder, or the confirmation of a durable grant.
-fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
-    let own = ClientInfo::this_process(None);
-    let is_own = |client: &ClientInfo| client.pid == own.pid && client.host == own.host;
+fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
+    let this_process = ClientInfo::this_process(None);
+    let is_own =
+        |client: &ClientInfo| client.pid == this_process.pid && client.host == this_process.host;
     let is_free = lock.holders.iter().all(|holder| holder.about.as_ref().is_some_and(is_own));
     match request.lock.durability() {
         Durability::Replicas(_) if is_free => "too few replicas have confirmed it".into(),
@@ -357,7 +361,7 @@ async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     if outer_locks.is_empty() {
         return;
     }
-    sleep(HoldPolicy::with_ttl(request.lock.ttl()).beat().saturating_sub(WORTH_A_WORD)).await;
+    sleep(HoldPolicy::with_ttl(request.lock.ttl()).beat().saturating_sub(WAIT_MESSAGE_DELAY)).await;
     let Ok(inspection) = client.inspect(name).await else { return };
     let mut claims = inspection.holders.iter().filter_map(|holder| Some(holder.claim?.to_string()));
     if claims.any(|claim| outer_locks.iter().any(|held| held.claim == claim)) {

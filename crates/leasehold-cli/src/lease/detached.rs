@@ -5,13 +5,13 @@ use super::set::{Lease, LeaseSource};
 use crate::args::options::DEFAULT_TTL;
 use crate::output::exit;
 use crate::output::fault::Fault;
-use crate::output::released::NOT_HELD;
+use crate::output::released::NOT_HELD_REASON;
 use leasehold::{ClaimId, ClaimInfo, ClaimState, Client, Inspection};
 use std::time::Duration;
 
 /// The prefix of the program name that the store records for a detached hold. `--shared` or
 /// `--permits` follow, then `--ttl`: `renew` and `run --claim` read them back.
-pub const PROGRAM: &str = "leasehold acquire ";
+pub const PROGRAM_PREFIX: &str = "leasehold acquire ";
 
 /// A lock that another process acquired, and that this run renews.
 #[derive(Debug)]
@@ -34,20 +34,23 @@ impl Resumption<'_> {
     /// and errors of the store.
     pub async fn resume(self, client: &Client) -> Result<Lease, Fault> {
         let Resumption { name, claim, ttl, outer } = self;
-        let seen = client.inspect(name).await?;
-        let holder = latest_hold(&seen, claim);
+        let inspection = client.inspect(name).await?;
+        let holder = latest_hold(&inspection, claim);
         // Another run uses this claim. Unless it waits for us, it could release the lock while our
         // command still runs.
         let is_running = |holder: &ClaimInfo| {
-            holder.state == ClaimState::Live && holder.about.is_some() && !nested::is_outer(claim)
+            holder.state == ClaimState::Live
+                && holder.about.is_some()
+                && !nested::is_outer_claim(claim)
         };
         if holder.is_some_and(is_running) {
-            let why = "is held by an active `leasehold run`; --claim takes a lock from `leasehold acquire`";
-            return Err(Fault::usage(format!("{name} {why}")));
+            let reason = "is held by an active `leasehold run`; --claim takes a lock from `leasehold acquire`";
+            return Err(Fault::usage(format!("{name} {reason}")));
         }
-        let ttl = ttl.unwrap_or_else(|| ttl_of(holder));
+        let ttl = ttl.unwrap_or_else(|| recorded_ttl(holder));
         let Some(guard) = client.claimed(name, claim)?.resume(ttl).await? else {
-            let message = format!("this claim does not hold {name}: the name is wrong, {NOT_HELD}");
+            let message =
+                format!("this claim does not hold {name}: the name is wrong, {NOT_HELD_REASON}");
             return Err(Fault { code: exit::LOST, message });
         };
         Ok(Lease {
@@ -55,7 +58,9 @@ impl Resumption<'_> {
             claim: claim.to_string(),
             token: holder.and_then(|holder| holder.token).map_or(0, |token| token.as_u64()),
             ttl,
-            part: outer.as_ref().map_or_else(|| part_of(holder), |outer| outer.held.part()),
+            partial_permits: outer
+                .as_ref()
+                .map_or_else(|| recorded_permits(holder), |outer| outer.held.partial_permits()),
             deadline: guard.deadline(),
             source: LeaseSource::Resumed(guard, outer),
         })
@@ -68,18 +73,18 @@ pub fn latest_hold(lock: &Inspection, claim: ClaimId) -> Option<&ClaimInfo> {
 }
 
 /// Returns the TTL that `acquire` was given for this hold, or the default if it is unknown.
-pub fn ttl_of(holder: Option<&ClaimInfo>) -> Duration {
-    let ttl = options_of(holder).and_then(|(_, ttl)| humantime::parse_duration(ttl).ok());
+pub fn recorded_ttl(holder: Option<&ClaimInfo>) -> Duration {
+    let ttl = recorded_options(holder).and_then(|(_, ttl)| humantime::parse_duration(ttl).ok());
     ttl.unwrap_or(DEFAULT_TTL)
 }
 
 /// Returns the number of permits held; `None` for an exclusive hold.
-fn part_of(holder: Option<&ClaimInfo>) -> Option<u32> {
-    let (share, _) = options_of(holder)?;
+fn recorded_permits(holder: Option<&ClaimInfo>) -> Option<u32> {
+    let (share, _) = recorded_options(holder)?;
     (!share.is_empty()).then(|| holder.and_then(|holder| holder.permits).unwrap_or(1))
 }
 
 /// Returns the text before `--ttl`, and the TTL.
-fn options_of(holder: Option<&ClaimInfo>) -> Option<(&str, &str)> {
-    holder?.about.as_ref()?.program.strip_prefix(PROGRAM)?.split_once("--ttl ")
+fn recorded_options(holder: Option<&ClaimInfo>) -> Option<(&str, &str)> {
+    holder?.about.as_ref()?.program.strip_prefix(PROGRAM_PREFIX)?.split_once("--ttl ")
 }

@@ -2,7 +2,7 @@
 
 use crate::args::options::{LockOptions, Permits, Share};
 use crate::output::stderr::print_message;
-use crate::output::view::OF_RW_LOCK;
+use crate::output::view::RW_LOCK_PERMITS;
 use leasehold::diagnose::text::quoted;
 use leasehold::{Client, Error, Lock, Observed, Observer, ResourceName, What};
 use std::collections::HashSet;
@@ -12,7 +12,7 @@ use std::sync::Mutex;
 ///
 /// # Errors
 /// Fails if the name is invalid, or the store does not support this kind of lock.
-pub fn lock(client: &Client, name: &str, options: &LockOptions) -> Result<Lock, Error> {
+pub fn build_lock(client: &Client, name: &str, options: &LockOptions) -> Result<Lock, Error> {
     let lock = match options.share {
         Share::Mutex => client.mutex(name)?,
         Share::Reader => client.rw_lock(name)?.read(),
@@ -43,7 +43,7 @@ impl Observer for CapacityWarning {
             return;
         }
         let name = event.resource.as_str();
-        if [in_use, wanted].map(u64::from).contains(&OF_RW_LOCK) {
+        if [in_use, wanted].map(u64::from).contains(&RW_LOCK_PERMITS) {
             return print_message(format_args!(
                 "warning: {name} is in use as another kind of lock: choose another name, or use either --shared or --permits everywhere"
             ));

@@ -13,13 +13,13 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const VARIABLE: &str = "LEASEHOLD_HELD";
+const HELD_VARIABLE: &str = "LEASEHOLD_HELD";
 
 /// Linux limits a variable to 128 KiB. A longer list continues in the next variable.
-const LONGEST_VARIABLE: usize = 131_000;
+const MAX_VARIABLE_LEN: usize = 131_000;
 
 /// How often an inner run checks on the outer keeper, and an outer run on its inner runs.
-const BEAT: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A lock that an outer run holds: an entry of `LEASEHOLD_HELD`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,55 +42,61 @@ pub struct OuterLock {
 
 impl OuterLock {
     /// Returns the number of permits held; `None` for an exclusive hold.
-    pub fn part(&self) -> Option<u32> {
+    pub fn partial_permits(&self) -> Option<u32> {
         self.store.split_once('/').map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
     /// Returns a second entry for an inner run of version `f572e2c`, if it would miss this one.
     /// That version compares URLs literally, and supports only exclusive holds.
-    pub fn literal(self, store: &Store) -> Option<OuterLock> {
+    pub fn legacy_entry(self, store: &Store) -> Option<OuterLock> {
         let store = store.literal_fingerprint();
-        (self.part().is_none() && self.store != store).then_some(OuterLock { store, ..self })
+        (self.partial_permits().is_none() && self.store != store)
+            .then_some(OuterLock { store, ..self })
     }
 
     /// Returns true if this hold includes the `wanted` permits, where `None` means all.
-    pub fn covers(&self, part: Option<u32>) -> bool {
-        self.part().is_none_or(|held| part.is_some_and(|part| part <= held))
+    pub fn covers(&self, wanted: Option<u32>) -> bool {
+        self.partial_permits().is_none_or(|held| wanted.is_some_and(|count| count <= held))
     }
 }
 
 /// Returns the store's fingerprint, followed by the number of permits unless the hold is exclusive.
 /// Earlier versions would treat a partial hold as exclusive; the suffix makes them see another
 /// store, so they wait.
-pub fn store_text(store: &Store, part: Option<u32>) -> String {
-    let permits = part.map_or(String::new(), |permits| format!("/{permits}"));
+pub fn encode_store(store: &Store, partial_permits: Option<u32>) -> String {
+    let permits = partial_permits.map_or(String::new(), |permits| format!("/{permits}"));
     store.fingerprint() + &permits
 }
 
 /// Returns the name of the variable with this index: `LEASEHOLD_HELD`, `LEASEHOLD_HELD_2`, …
-fn variable(index: usize) -> String {
-    if index == 0 { VARIABLE.into() } else { format!("{VARIABLE}_{}", index + 1) }
+fn variable_name(index: usize) -> String {
+    if index == 0 { HELD_VARIABLE.into() } else { format!("{HELD_VARIABLE}_{}", index + 1) }
 }
 
 /// Returns the locks of the outer runs, according to the environment.
 pub fn outer_locks() -> &'static [OuterLock] {
     static LOCKS: OnceLock<Vec<OuterLock>> = OnceLock::new();
     // A value in another version's format is ignored, so the lock is requested from the store.
-    let read = |index| serde_json::from_str::<Vec<_>>(&std::env::var(variable(index)).ok()?).ok();
+    let read =
+        |index| serde_json::from_str::<Vec<_>>(&std::env::var(variable_name(index)).ok()?).ok();
     LOCKS.get_or_init(|| (0..).map_while(read).flatten().collect())
 }
 
 /// Returns the variables of a command that runs inside `held`, the innermost lock last.
-pub fn variables(held: &[OuterLock]) -> Vec<(String, String)> {
+pub fn encode_variables(held: &[OuterLock]) -> Vec<(String, String)> {
     let mut lists: Vec<String> = Vec::new();
     for lock in held {
         let entry = serde_json::to_string(lock).expect("strings and numbers always serialise");
-        match lists.last_mut().filter(|list| list.len() + entry.len() < LONGEST_VARIABLE) {
+        match lists.last_mut().filter(|list| list.len() + entry.len() < MAX_VARIABLE_LEN) {
             Some(list) => list.extend([",", &entry]),
             None => lists.push(entry),
         }
     }
-    lists.iter().enumerate().map(|(index, list)| (variable(index), format!("[{list}]"))).collect()
+    lists
+        .iter()
+        .enumerate()
+        .map(|(index, list)| (variable_name(index), format!("[{list}]")))
+        .collect()
 }
 
 /// The lock of an outer run, which this run uses.
@@ -107,66 +113,68 @@ impl OuterRun {
         let fingerprints = [store.fingerprint(), store.literal_fingerprint()];
         let is_in_store = |held: &OuterLock| {
             fingerprints.iter().any(|known| held.store.split('/').next() == Some(known))
-                && held.place.as_ref().is_none_or(|place| *place == store.place())
+                && held.place.as_ref().is_none_or(|place| *place == store.context_hash())
         };
         let held =
             outer_locks().iter().rfind(|held| held.name == name && is_in_store(held))?.clone();
-        let keeper =
-            tree::ancestors(own_pid()).into_iter().find(|&pid| tree::keeps(pid, &held.claim))?;
+        let keeper = tree::ancestors(own_pid())
+            .into_iter()
+            .find(|&pid| tree::is_keeper_of(pid, &held.claim))?;
         Some(OuterRun { held, keeper })
     }
 
     /// Counts the runs that have joined this outer run, apart from that of `own_keeper`.
     pub fn parallel_runs(&self, own_keeper: Pid) -> usize {
-        let is_keeper = |pid: &Pid| tree::keeps(*pid, &self.held.claim);
+        let is_keeper = |pid: &Pid| tree::is_keeper_of(*pid, &self.held.claim);
         // Skip runs nested in one of those, and commands that a keeper has only just forked.
         let has_joined =
             |pid: &Pid| tree::ancestors(*pid).into_iter().find(is_keeper) == Some(self.keeper);
-        let others = tree::below(self.keeper).into_iter().filter(|pid| *pid != own_keeper);
+        let others = tree::descendants(self.keeper).into_iter().filter(|pid| *pid != own_keeper);
         others.filter(is_keeper).filter(has_joined).count()
     }
 
     /// Waits until the outer keeper has exited. Cancel safe.
-    pub async fn ended(&self) {
-        while tree::is_above(self.keeper) {
-            sleep(BEAT).await;
+    pub async fn wait_for_exit(&self) {
+        while tree::is_ancestor(self.keeper) {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until the outer keeper has exited or has lost the lock.
-    pub async fn lost(&self) {
-        while tree::is_above(self.keeper) && tree::keeps(self.keeper, &self.held.claim) {
-            sleep(BEAT).await;
+    pub async fn wait_for_loss(&self) {
+        while tree::is_ancestor(self.keeper) && tree::is_keeper_of(self.keeper, &self.held.claim) {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// True if the run that holds `claim` waits for this process.
-pub fn is_outer(claim: ClaimId) -> bool {
+pub fn is_outer_claim(claim: ClaimId) -> bool {
     let claim = claim.to_string();
     outer_locks().iter().any(|held| held.claim == claim)
-        && tree::ancestors(own_pid()).into_iter().any(|pid| tree::keeps(pid, &claim))
+        && tree::ancestors(own_pid()).into_iter().any(|pid| tree::is_keeper_of(pid, &claim))
 }
 
 /// Returns one claim of each outer run whose command does nothing but wait for this process.
 pub fn blocked_runs() -> Vec<ClaimId> {
     let waiting = tree::waiting_ancestors();
-    let is_blocked = |held: &&OuterLock| waiting.iter().any(|&pid| tree::keeps(pid, &held.claim));
+    let is_blocked =
+        |held: &&OuterLock| waiting.iter().any(|&pid| tree::is_keeper_of(pid, &held.claim));
     let mut runs: Vec<&OuterLock> = outer_locks().iter().collect();
     runs.dedup_by_key(|held| held.claim.parse().ok().map(|claim: ClaimId| claim.client()));
     runs.into_iter().filter(is_blocked).filter_map(|held| held.claim.parse().ok()).collect()
 }
 
 /// Waits until no inner run below `keeper` uses one of `claims`. Cancel safe.
-pub async fn inner_runs_ended(keeper: Pid, claims: &[String]) {
+pub async fn wait_for_inner_runs(keeper: Pid, claims: &[String]) {
     // A run can be missed once, while it is being re-parented.
-    let mut unseen = 0;
-    while unseen < 2 {
-        let uses_one = |pid| claims.iter().any(|claim| tree::keeps(pid, claim));
-        let is_used = tree::below(keeper).into_iter().any(uses_one);
-        unseen = if is_used { 0 } else { unseen + 1 };
-        if unseen < 2 {
-            sleep(if is_used { BEAT } else { BEAT / 10 }).await;
+    let mut misses = 0;
+    while misses < 2 {
+        let uses_claim = |pid| claims.iter().any(|claim| tree::is_keeper_of(pid, claim));
+        let is_used = tree::descendants(keeper).into_iter().any(uses_claim);
+        misses = if is_used { 0 } else { misses + 1 };
+        if misses < 2 {
+            sleep(if is_used { POLL_INTERVAL } else { POLL_INTERVAL / 10 }).await;
         }
     }
 }
@@ -176,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_is_read_back_from_the_environments_text() {
+    fn held_locks_round_trip_through_environment() {
         let held = OuterLock {
             name: "a \"b\"".into(),
             store: "s".into(),
@@ -186,22 +194,25 @@ mod tests {
             ttl_ms: 30_000,
             kills: true,
         };
-        let (_, text) = variables(std::slice::from_ref(&held)).remove(0);
+        let (_, text) = encode_variables(std::slice::from_ref(&held)).remove(0);
         assert_eq!(serde_json::from_str::<Vec<OuterLock>>(&text).unwrap(), [held]);
     }
 
     #[test]
-    fn a_run_inside_another_one_cannot_get_more_than_that_has() {
-        let held = |part| OuterLock {
+    fn inner_run_cannot_take_more_permits_than_outer() {
+        let held = |permits| OuterLock {
             name: "a".into(),
-            store: store_text(&Store::at("redis://h"), part),
+            store: encode_store(&Store::from_url("redis://h"), permits),
             place: None,
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,
             kills: true,
         };
-        assert_eq!((held(None).part(), held(Some(2)).part()), (None, Some(2)));
+        assert_eq!(
+            (held(None).partial_permits(), held(Some(2)).partial_permits()),
+            (None, Some(2))
+        );
         assert!(held(None).covers(None) && held(None).covers(Some(5)));
         assert!(held(Some(2)).covers(Some(2)));
         assert!(!held(Some(2)).covers(Some(3)) && !held(Some(2)).covers(None));

@@ -21,7 +21,7 @@ pub struct Lease {
     /// The TTL of each renewal.
     pub ttl: Duration,
     /// The number of permits held; `None` for an exclusive hold.
-    pub part: Option<u32>,
+    pub partial_permits: Option<u32>,
     /// The lease deadline, as last reported.
     pub deadline: Instant,
     /// Who acquired it.
@@ -44,46 +44,46 @@ pub enum LeaseSource {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     /// The lease was renewed until this deadline.
-    Until(Instant),
+    Renewed(Instant),
     /// The lease is lost, for this reason.
     Lost(String),
 }
 
 impl LeaseSource {
     /// Waits until the lease lasts longer than `deadline`, or is lost.
-    async fn changed(self, deadline: Instant) -> LeaseChange {
+    async fn next_change(self, deadline: Instant) -> LeaseChange {
         match self {
             LeaseSource::Own(guard) | LeaseSource::Resumed(guard, None) => {
-                changed(&guard, deadline).await
+                guard_change(&guard, deadline).await
             }
             LeaseSource::Resumed(guard, Some(outer)) => tokio::select! {
-                change = changed(&guard, deadline) => change,
-                () = outer.lost() => LeaseChange::Lost("the outer run has lost it".into()),
+                change = guard_change(&guard, deadline) => change,
+                () = outer.wait_for_loss() => LeaseChange::Lost("the outer run has lost it".into()),
             },
             LeaseSource::Outer(outer) => {
-                outer.ended().await;
+                outer.wait_for_exit().await;
                 LeaseChange::Lost("the outer run is gone".into())
             }
         }
     }
 }
 
-async fn changed(guard: &Guard, known: Instant) -> LeaseChange {
+async fn guard_change(guard: &Guard, last_deadline: Instant) -> LeaseChange {
     tokio::select! {
         biased;
-        why = guard.lost() => LeaseChange::Lost(match why {
+        reason = guard.lost() => LeaseChange::Lost(match reason {
             LostWhy::Ended => "the TTL is over, and --no-renew or --max-hold ended its renewal".into(),
             other => other.to_string(),
         }),
-        deadline = renewed(guard, known) => LeaseChange::Until(deadline),
+        deadline = next_renewal(guard, last_deadline) => LeaseChange::Renewed(deadline),
     }
 }
 
-async fn renewed(guard: &Guard, known: Instant) -> Instant {
+async fn next_renewal(guard: &Guard, last_deadline: Instant) -> Instant {
     loop {
         // Subscribes before it reads the deadline, so that no change is missed.
         let changed = guard.changed();
-        if guard.deadline() > known {
+        if guard.deadline() > last_deadline {
             return guard.deadline();
         }
         changed.await;
@@ -102,7 +102,7 @@ pub struct LeaseSet {
 impl LeaseSet {
     /// Adds the lease of the name at `position`.
     pub fn insert(&mut self, position: usize, lease: Lease) {
-        let change = lease.source.clone().changed(lease.deadline);
+        let change = lease.source.clone().next_change(lease.deadline);
         self.changes.push(change.map(move |change| (position, change)).boxed_local());
         self.leases.insert(position, lease);
     }
@@ -128,16 +128,16 @@ impl LeaseSet {
     }
 
     /// Returns the name and the deadline of the lease that expires first, as last reported.
-    pub fn next_end(&self) -> (&str, Instant) {
-        let ends = self.iter().map(|lease| (lease.name.as_str(), lease.deadline));
-        ends.min_by_key(|(_, end)| *end).unwrap_or(("", Instant::FAR))
+    pub fn next_deadline(&self) -> (&str, Instant) {
+        let deadlines = self.iter().map(|lease| (lease.name.as_str(), lease.deadline));
+        deadlines.min_by_key(|(_, deadline)| *deadline).unwrap_or(("", Instant::FAR))
     }
 
     /// Returns the next change with the lock's name. Cancel safe. Pends once all leases are lost.
-    pub async fn changed(&mut self) -> (String, LeaseChange) {
+    pub async fn next_change(&mut self) -> (String, LeaseChange) {
         let Some((position, change)) = self.changes.next().await else { return pending().await };
         let name = self.leases[&position].name.clone();
-        if let LeaseChange::Until(deadline) = change
+        if let LeaseChange::Renewed(deadline) = change
             && let Some(lease) = self.leases.remove(&position)
         {
             self.insert(position, Lease { deadline, ..lease });

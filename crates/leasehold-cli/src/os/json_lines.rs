@@ -4,14 +4,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Encodes a message as a line.
-pub fn line(message: &impl Serialize) -> Vec<u8> {
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(message).expect("strings and numbers always serialise");
     line.push(b'\n');
     line
 }
 
 /// Removes the next message from the buffer and decodes it. Skips invalid lines.
-pub fn next<T: DeserializeOwned>(received: &mut Vec<u8>) -> Option<T> {
+pub fn decode_next<T: DeserializeOwned>(received: &mut Vec<u8>) -> Option<T> {
     while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
         let line: Vec<u8> = received.drain(..=end).collect();
         if let Ok(message) = serde_json::from_slice(&line) {
@@ -26,13 +26,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_read_in_order_and_a_part_of_one_is_kept() {
+    fn messages_decode_in_order_and_partial_line_is_kept() {
         let mut received =
-            [line(&"a\nb"), b"no JSON\n".to_vec(), line(&"c"), b"\"d".to_vec()].concat();
-        assert_eq!(next::<String>(&mut received).as_deref(), Some("a\nb"));
-        assert_eq!(next::<String>(&mut received).as_deref(), Some("c"));
-        assert_eq!(next::<String>(&mut received), None);
+            [encode(&"a\nb"), b"no JSON\n".to_vec(), encode(&"c"), b"\"d".to_vec()].concat();
+        assert_eq!(decode_next::<String>(&mut received).as_deref(), Some("a\nb"));
+        assert_eq!(decode_next::<String>(&mut received).as_deref(), Some("c"));
+        assert_eq!(decode_next::<String>(&mut received), None);
         received.extend(b"\"\n");
-        assert_eq!(next::<String>(&mut received).as_deref(), Some("d"));
+        assert_eq!(decode_next::<String>(&mut received).as_deref(), Some("d"));
     }
 }

@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 ///
 /// # Errors
 /// Fails if too many files are open.
-pub fn runtime() -> io::Result<Runtime> {
+pub fn new_runtime() -> io::Result<Runtime> {
     World::check_files()?;
     Builder::new_current_thread().enable_all().build()
 }

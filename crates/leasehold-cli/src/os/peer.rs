@@ -31,5 +31,5 @@ pub struct ClientConnection<R, W> {
     /// Its process.
     pub process: ClientProcess,
     /// The agent's own uid, if the client runs as a different user other than root.
-    pub other_than: Option<u32>,
+    pub foreign_to_uid: Option<u32>,
 }

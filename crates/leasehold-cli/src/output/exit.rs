@@ -10,9 +10,9 @@ pub const OK: Code = Code::new(0);
 /// A verified property does not hold.
 pub const VIOLATED: Code = Code::new(1);
 /// `doctor` found a warning.
-pub const WARNED: Code = Code::new(1);
+pub const WARNING: Code = Code::new(1);
 /// `doctor` found a danger.
-pub const ENDANGERED: Code = Code::new(2);
+pub const DANGER: Code = Code::new(2);
 /// The command line, a name, a policy or a URL is wrong, or the store does not support the request
 /// (`EX_USAGE`).
 pub const USAGE: Code = Code::new(64);
@@ -57,17 +57,17 @@ impl Code {
     }
 
     /// Returns the exit code for a signal that terminated the command.
-    pub fn of_signal(signal: i32) -> Code {
+    pub fn from_signal(signal: i32) -> Code {
         Code::new(128 + signal)
     }
 
     /// Returns the exit code for a signal that terminated this process or cancelled its wait.
-    pub fn of_received(signal: ReceivedSignal) -> Code {
-        if signal.is_ctrl_c() { Code::CTRL_C } else { Code::of_signal(signal.signal) }
+    pub fn from_received(signal: ReceivedSignal) -> Code {
+        if signal.is_ctrl_c() { Code::CTRL_C } else { Code::from_signal(signal.signal) }
     }
 
     /// Returns the exit code of a service that a signal shut down: success, except after Ctrl-C.
-    pub fn of_service(is_interrupt: bool) -> Code {
+    pub fn from_shutdown(is_interrupt: bool) -> Code {
         if is_interrupt && io::stdin().is_terminal() { Code::CTRL_C } else { OK }
     }
 
@@ -84,7 +84,7 @@ impl Code {
     }
 
     /// Returns the exit code for a command that failed to start with this OS error code.
-    pub fn of_start(errno: i32) -> Code {
+    pub fn from_spawn_error(errno: i32) -> Code {
         if io::Error::from_raw_os_error(errno).kind() == io::ErrorKind::NotFound {
             NOT_FOUND
         } else {
@@ -93,7 +93,7 @@ impl Code {
     }
 
     /// Returns the exit code for an error of the library. It tells the caller how to react.
-    pub fn of_error(kind: ErrorKind) -> Code {
+    pub fn from_error(kind: ErrorKind) -> Code {
         match kind {
             ErrorKind::Lost => LOST,
             ErrorKind::Permission => PERMISSION,

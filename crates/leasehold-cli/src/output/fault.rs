@@ -30,18 +30,19 @@ impl From<Error> for Fault {
         // `Debug` prints the message, its causes, and any statements for an administrator.
         let mut message = format!("{error:?}");
         // The user did not name the locks of our own checks.
-        let is_own = |name: &str| OWN_NAMES.iter().any(|own| name.starts_with(own));
-        if let Some(name) = error.resource().filter(|name| is_own(name.as_str())) {
+        let is_internal =
+            |name: &str| INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        if let Some(name) = error.resource().filter(|name| is_internal(name.as_str())) {
             message = message.replace(&format!(" (resource {name:?})"), "");
         }
-        Fault { code: Code::of_error(error.kind()), message }
+        Fault { code: Code::from_error(error.kind()), message }
     }
 }
 
-const OWN_NAMES: [&str; 2] = ["leasehold:", "leasehold-doctor:"];
+const INTERNAL_PREFIXES: [&str; 2] = ["leasehold:", "leasehold-doctor:"];
 
 /// Returns the fault for a failed system call.
-pub fn refused(error: io::Error) -> Fault {
+pub fn os_fault(error: io::Error) -> Fault {
     Fault::new(exit::UNAVAILABLE, format!("operating system error: {error}"))
 }
 
@@ -51,7 +52,7 @@ mod tests {
     use leasehold::ResourceName;
 
     #[test]
-    fn errors_name_the_locks_of_users_and_not_those_of_our_checks() {
+    fn errors_omit_internal_lock_names() {
         let message = |name: &str| {
             let name = ResourceName::new(name).unwrap();
             Fault::from(Error::unavailable("it is down").about(&name)).message

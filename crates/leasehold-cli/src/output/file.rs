@@ -11,21 +11,21 @@ use std::path::Path;
 /// # Errors
 /// Errors of the operating system.
 pub fn write_file(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()> {
-    if let Some(stream) = files::stream(file) {
+    if let Some(stream) = files::open_stream(file) {
         return stream?.write_all(text);
     }
     // A link to a file that does not exist yet is followed, too.
-    let linked =
-        fs::canonicalize(file).or_else(|_| fs::read_link(file).map(|to| file.with_file_name(to)));
-    let file = linked.as_deref().unwrap_or(file);
+    let resolved = fs::canonicalize(file)
+        .or_else(|_| fs::read_link(file).map(|target| file.with_file_name(target)));
+    let file = resolved.as_deref().unwrap_or(file);
     let name = file.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
-    let draft = file.with_file_name(format!(".{name}.{}", std::process::id()));
+    let temp = file.with_file_name(format!(".{name}.{}", std::process::id()));
     // A killed process or another program may have left this path behind. Never write through it.
-    let _ = fs::remove_file(&draft);
-    let written = files::create(&draft, mode).and_then(|mut new| new.write_all(text));
-    let written = written.and_then(|()| fs::rename(&draft, file));
+    let _ = fs::remove_file(&temp);
+    let written = files::create(&temp, mode).and_then(|mut out| out.write_all(text));
+    let written = written.and_then(|()| fs::rename(&temp, file));
     if written.is_err() {
-        let _ = fs::remove_file(&draft);
+        let _ = fs::remove_file(&temp);
     }
     written
 }

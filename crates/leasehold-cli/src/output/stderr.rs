@@ -4,30 +4,30 @@ use std::io::Write;
 
 /// Prints one line, and any statements for an administrator on a second. Ignores write errors.
 pub fn print_message(text: impl std::fmt::Display) {
-    let line = format!("leasehold: {}\n", lines(&text.to_string()));
+    let line = format!("leasehold: {}\n", join_lines(&text.to_string()));
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// Joins the lines of a message, but not the statements that an error of the library ends with.
-fn lines(text: &str) -> String {
-    let flat = |text: &str| text.replace('\n', " ");
+fn join_lines(text: &str) -> String {
+    let flatten = |text: &str| text.replace('\n', " ");
     match text.rsplit_once(" runs:\n") {
-        Some((told, sql)) => format!("{} runs:\n{}", flat(told), flat(sql)),
-        None => flat(text),
+        Some((message, sql)) => format!("{} runs:\n{}", flatten(message), flatten(sql)),
+        None => flatten(text),
     }
 }
 
 /// Escapes the characters in untrusted text that move a terminal's cursor, or reorder or hide text.
 pub fn printable(text: &str) -> String {
-    let acts = |c: char| {
+    let needs_escape = |c: char| {
         c.is_control()
             || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
     };
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        if acts(c) { shown.extend(c.escape_debug()) } else { shown.push(c) }
+        if needs_escape(c) { escaped.extend(c.escape_debug()) } else { escaped.push(c) }
     }
-    shown
+    escaped
 }
 
 #[cfg(test)]
@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_one_line_and_its_statements_are_another() {
-        assert_eq!(lines("a\nb: ERROR\nHINT"), "a b: ERROR HINT");
-        assert_eq!(lines("a\nb; an admin runs:\nGRANT x;"), "a b; an admin runs:\nGRANT x;");
+    fn message_and_statements_get_one_line_each() {
+        assert_eq!(join_lines("a\nb: ERROR\nHINT"), "a b: ERROR HINT");
+        assert_eq!(join_lines("a\nb; an admin runs:\nGRANT x;"), "a b; an admin runs:\nGRANT x;");
     }
 
     #[test]
-    fn what_acts_on_a_terminal_is_written_out_and_all_else_is_kept() {
+    fn only_control_characters_are_escaped() {
         assert_eq!(
             printable("a\u{1b}]0;x\u{7}\n\u{9b}2J\u{202e}b"),
             "a\\u{1b}]0;x\\u{7}\\n\\u{9b}2J\\u{202e}b"

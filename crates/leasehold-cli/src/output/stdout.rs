@@ -1,12 +1,12 @@
 //! Results on stdout, as text or JSON.
 
-use super::fault::{Fault, refused};
+use super::fault::{Fault, os_fault};
 use std::io::{self, Write};
 
 /// Writes a result to stdout. A closed pipe is not an error.
 pub fn print(text: &str) -> Result<(), Fault> {
     match write_all(text) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(refused(error)),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(os_fault(error)),
         _ => Ok(()),
     }
 }
@@ -24,10 +24,10 @@ pub fn print_as(is_json: bool, value: &impl serde::Serialize, text: &str) -> Res
 
 /// Writes a result to stdout as JSON.
 pub fn print_json(value: &impl serde::Serialize) -> Result<(), Fault> {
-    print(&json(value))
+    print(&to_json(value))
 }
 
 /// Returns the text that `--json` prints.
-pub fn json(value: &impl serde::Serialize) -> String {
+pub fn to_json(value: &impl serde::Serialize) -> String {
     serde_json::to_string_pretty(value).expect("strings and numbers always serialise") + "\n"
 }

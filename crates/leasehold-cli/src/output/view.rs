@@ -9,7 +9,7 @@ use std::slice::from_ref;
 use std::time::{Duration, SystemTime};
 
 /// The permits of a read-write lock. Its writer has all of them.
-pub const OF_RW_LOCK: u64 = 1 << 16;
+pub const RW_LOCK_PERMITS: u64 = 1 << 16;
 
 /// A lock in the stable format of `--json`.
 #[derive(Debug, Serialize)]
@@ -50,7 +50,7 @@ impl From<&Inspection> for LockView {
 
 impl From<&ClaimInfo> for ClaimView {
     fn from(info: &ClaimInfo) -> ClaimView {
-        let about = info.about.as_ref();
+        let client = info.about.as_ref();
         ClaimView {
             claim: info.claim.map(|claim| claim.to_string()),
             foreign: info.foreign.clone(),
@@ -58,18 +58,18 @@ impl From<&ClaimInfo> for ClaimView {
             since_ms: info.since.map(millis),
             lease_left_ms: info.lease_left.map(millis),
             state: info.state,
-            host: about.map(|about| about.host.clone()),
-            pid: about.map(|about| about.pid),
-            program: about.map(|about| about.program.clone()),
-            label: about.and_then(|about| about.label.clone()),
+            host: client.map(|client| client.host.clone()),
+            pid: client.map(|client| client.pid),
+            program: client.map(|client| client.program.clone()),
+            label: client.and_then(|client| client.label.clone()),
             permits: info.permits,
         }
     }
 }
 
 /// Returns a duration in whole milliseconds.
-pub fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns one line about the holder, for a command that waits.
@@ -102,22 +102,22 @@ pub fn has_permits(lock: &Inspection) -> bool {
 
 /// Formats the sum of these claims' permits and the lock's capacity, as `--permits` takes them.
 pub fn permits_text(lock: &Inspection, infos: &[ClaimInfo]) -> String {
-    let all = lock.permits.map(u64::from).filter(|all| *all != OF_RW_LOCK);
-    match (infos.iter().filter_map(|info| info.permits.map(u64::from)).sum::<u64>(), all) {
+    let capacity = lock.permits.map(u64::from).filter(|capacity| *capacity != RW_LOCK_PERMITS);
+    match (infos.iter().filter_map(|info| info.permits.map(u64::from)).sum::<u64>(), capacity) {
         (0, _) => "-".into(),
-        (OF_RW_LOCK, _) => "all".into(),
-        (permits, Some(all)) => format!("{permits}/{all}"),
+        (RW_LOCK_PERMITS, _) => "all".into(),
+        (permits, Some(capacity)) => format!("{permits}/{capacity}"),
         (permits, None) => permits.to_string(),
     }
 }
 
 /// Returns the table of `list`. The last column is empty unless a lock can have several holders.
-pub fn list(all: &[Inspection]) -> String {
-    let with_permits = all.iter().any(has_permits);
+pub fn list_table(locks: &[Inspection]) -> String {
+    let with_permits = locks.iter().any(has_permits);
     let permits = if with_permits { "PERMITS" } else { "" };
     let mut rows = vec![["NAME", "HELD BY", "SINCE", "LEFT", "WAITING", permits].map(String::from)];
-    for lock in all {
-        let [name, holder, since, left] = summary(lock);
+    for lock in locks {
+        let [name, holder, since, left] = summary_columns(lock);
         let permits = if with_permits { permits_text(lock, &lock.holders) } else { String::new() };
         rows.push([name, holder, since, left, lock.waiters.len().to_string(), permits]);
     }
@@ -125,7 +125,7 @@ pub fn list(all: &[Inspection]) -> String {
 }
 
 /// Returns the first columns of `list` and `top`: the name, the holder, its time and its lease.
-pub fn summary(lock: &Inspection) -> [String; 4] {
+pub fn summary_columns(lock: &Inspection) -> [String; 4] {
     let (holder, count) = (lock.holders.first(), lock.holders.len());
     let more = if count > 1 { format!(" +{}", count - 1) } else { String::new() };
     [
@@ -137,7 +137,7 @@ pub fn summary(lock: &Inspection) -> [String; 4] {
 }
 
 /// Returns the table of `inspect`, with a row for each holder and waiter.
-pub fn inspect(lock: &Inspection) -> String {
+pub fn inspect_table(lock: &Inspection) -> String {
     if lock.holders.is_empty() && lock.waiters.is_empty() {
         return format!("{}: free\n", printable(lock.resource.as_str()));
     }
@@ -162,7 +162,7 @@ pub fn inspect(lock: &Inspection) -> String {
 /// Describes the client of a holder or waiter.
 pub fn client_text(info: &ClaimInfo) -> String {
     let mut text = match (&info.about, &info.foreign) {
-        (Some(about), _) => client(about, info.state),
+        (Some(client), _) => process_text(client, info.state),
         (None, Some(foreign)) => format!("a foreign client ({})", foreign.escape_debug()),
         (None, None) => "an unknown client".into(),
     };
@@ -176,12 +176,12 @@ pub fn client_text(info: &ClaimInfo) -> String {
     text
 }
 
-fn client(about: &ClientInfo, state: ClaimState) -> String {
-    let label = about.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
+fn process_text(client: &ClientInfo, state: ClaimState) -> String {
+    let label = client.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
     // The process that acquired a detached hold has exited.
     let pid =
-        if state == ClaimState::Detached { String::new() } else { format!(" pid {}", about.pid) };
-    format!("{}{pid} on {}{label}", printable(&about.program), printable(&about.host))
+        if state == ClaimState::Detached { String::new() } else { format!(" pid {}", client.pid) };
+    format!("{}{pid} on {}{label}", printable(&client.program), printable(&client.host))
 }
 
 /// Describes when a hold expires, if that is known.
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_shape_is_this() {
+    fn json_format_is_stable() {
         let expected = "{\"name\":\"order:1\",\"holders\":[{\"claim\":\"00000000000000010000000000000002\",\"foreign\":null,\
             \"token\":42,\"since_ms\":75000,\"lease_left_ms\":800,\"state\":\"detached\",\"host\":\"h\",\"pid\":7,\
             \"program\":\"p\",\"label\":\"l\",\"permits\":null}],\"waiters\":[{\"claim\":null,\"foreign\":\"x\",\"token\":null,\
@@ -267,15 +267,15 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_are_aligned_and_say_foreign_and_endless_plainly() {
+    fn tables_align_and_show_foreign_and_no_expiry() {
         assert_eq!(
-            inspect(&lock()),
+            inspect_table(&lock()),
             "       WHO                    SINCE   LEFT       TOKEN  CLAIM\n\
              holds  p on h \"l\" [detached]  1m 15s  800ms      42     00000000000000010000000000000002\n\
              waits  a foreign client (x)   -       no expiry  -      -\n"
         );
         assert_eq!(
-            list(&[lock()]),
+            list_table(&[lock()]),
             "NAME     HELD BY                SINCE   LEFT   WAITING\n\
              order:1  p on h \"l\" [detached]  1m 15s  800ms  1\n"
         );
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_reads_whether_the_lock_is_renewed_or_closed() {
+    fn holder_text_shows_renewal_or_cooldown() {
         let mut lock = lock();
         lock.holders[0].state = ClaimState::Live;
         assert_eq!(
@@ -298,23 +298,23 @@ mod tests {
     }
 
     #[test]
-    fn what_others_wrote_of_themselves_reaches_no_terminal_raw() {
+    fn client_info_is_escaped_for_terminal() {
         let mut lock = lock();
         lock.holders[0].state = ClaimState::Live;
-        let about = ClientInfo {
+        let client = ClientInfo {
             host: "h\u{1b}[2J".into(),
             pid: 7,
             program: "p\n\u{202e}".into(),
             label: Some("\u{9b}1m".into()),
         };
-        lock.holders[0].about = Some(about);
-        for text in [list(&[lock.clone()]), inspect(&lock), holder_text(&lock)] {
+        lock.holders[0].about = Some(client);
+        for text in [list_table(&[lock.clone()]), inspect_table(&lock), holder_text(&lock)] {
             assert!(text.contains(r#"p\n\u{202e} pid 7 on h\u{1b}[2J "\u{9b}1m""#), "{text}");
         }
     }
 
     #[test]
-    fn permits_are_shown_if_several_can_hold_a_lock() {
+    fn permits_are_shown_only_for_shared_locks() {
         let mut lock = lock();
         (lock.holders[0].permits, lock.waiters[0].permits) = (Some(2), Some(65_536));
         let mut mutex = Inspection::free(ResourceName::new("a").unwrap());
@@ -324,18 +324,18 @@ mod tests {
             let words = text.lines().map(|line| line.split(' ').next_back().unwrap().to_owned());
             words.collect::<Vec<_>>()
         };
-        assert_eq!(last_words(&inspect(&lock)), ["PERMITS", "2", "all"]);
-        assert_eq!(last_words(&list(&[lock.clone(), mutex.clone()])), ["PERMITS", "2", "1"]);
+        assert_eq!(last_words(&inspect_table(&lock)), ["PERMITS", "2", "all"]);
+        assert_eq!(last_words(&list_table(&[lock.clone(), mutex.clone()])), ["PERMITS", "2", "1"]);
         lock.permits = Some(5);
-        assert_eq!(last_words(&list(&[lock.clone()])), ["PERMITS", "2/5"]);
+        assert_eq!(last_words(&list_table(&[lock.clone()])), ["PERMITS", "2/5"]);
         lock.waiters.clear();
         lock.holders[0].permits = Some(1);
-        assert_eq!(last_words(&list(&[lock])), ["PERMITS", "1/5"]);
-        assert_eq!(last_words(&list(&[mutex])), ["WAITING", "0"]);
+        assert_eq!(last_words(&list_table(&[lock])), ["PERMITS", "1/5"]);
+        assert_eq!(last_words(&list_table(&[mutex])), ["WAITING", "0"]);
     }
 
     #[test]
-    fn a_free_lock_is_said_to_be_free() {
-        assert_eq!(inspect(&Inspection::free(ResourceName::new("a").unwrap())), "a: free\n");
+    fn free_lock_is_shown_as_free() {
+        assert_eq!(inspect_table(&Inspection::free(ResourceName::new("a").unwrap())), "a: free\n");
     }
 }

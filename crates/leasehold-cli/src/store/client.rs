@@ -2,8 +2,8 @@
 
 use super::Store;
 use crate::args::options::StoreOptions;
-use crate::os::runtime;
-use crate::output::fault::{Fault, refused};
+use crate::os::new_runtime;
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::print_message;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error};
@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
-const GOODBYE: Duration = Duration::from_secs(2);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `work` on a new single-threaded runtime.
-pub fn on_runtime<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-    LocalSet::new().block_on(&runtime().map_err(refused)?, work)
+pub fn block_on<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    LocalSet::new().block_on(&new_runtime().map_err(os_fault)?, work)
 }
 
 /// Returns the store for one request. `--url-file` may be a pipe, which can be read only once.
@@ -30,33 +30,33 @@ pub fn choose_store(options: &StoreOptions) -> Result<Store, Fault> {
 /// Connects, sends the request, and disconnects.
 pub fn with_client<T>(
     options: &StoreOptions,
-    ask: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+    send: impl AsyncFnOnce(&Client) -> Result<T, Error>,
 ) -> Result<T, Fault> {
     let store = choose_store(options)?;
-    request(store.connect(None), async |client| {
+    request_once(store.connect(None), async |client| {
         // Only the client that creates an SQL table can warn about its location.
         let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
         for warning in client.warnings().iter().filter(|_| is_sql && !options.quiet) {
             print_message(format_args!("warning: {}: {warning}", store.title()));
         }
-        ask(client).await
+        send(client).await
     })
 }
 
 /// Like [`with_client`], but with the client that `connecting` returns, such as a read-only one.
-pub fn request<T>(
+pub fn request_once<T>(
     connecting: impl Future<Output = Result<Client, Error>>,
-    ask: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+    send: impl AsyncFnOnce(&Client) -> Result<T, Error>,
 ) -> Result<T, Fault> {
-    on_runtime(async {
+    block_on(async {
         let client = connecting.await?;
-        let answer = ask(&client).await;
+        let reply = send(&client).await;
         disconnect(client).await;
-        Ok(answer?)
+        Ok(reply?)
     })
 }
 
 /// Disconnects a client, so that its claims are withdrawn before this process exits.
 pub async fn disconnect(client: Client) {
-    let _ = timeout(GOODBYE, client.shutdown()).await;
+    let _ = timeout(DISCONNECT_TIMEOUT, client.shutdown()).await;
 }

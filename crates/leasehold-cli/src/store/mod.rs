@@ -7,7 +7,7 @@ pub mod revoke;
 mod url_file;
 
 use crate::args::options::StoreOptions;
-use crate::os::shell::STATE_VARIABLE;
+use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
@@ -45,13 +45,13 @@ impl Store {
     pub fn choose(options: &StoreOptions) -> Result<Store, Fault> {
         let store = Store::choose_any(options)?;
         if store.scheme() == Some(Scheme::Memory) {
-            let why = "memory: locks nothing here, since it exists only in this process; use sqlite:PATH or redis://HOST";
-            return Err(Fault::usage(why));
+            let reason = "memory: locks nothing here, since it exists only in this process; use sqlite:PATH or redis://HOST";
+            return Err(Fault::usage(reason));
         }
         if !options.quiet {
             let urls = std::iter::once(store.url()).chain(store.fallback());
             urls.filter_map(|url| Url::parse(url).tls_warning())
-                .for_each(|it| store.warn_once(&it));
+                .for_each(|warning| store.warn_once(&warning));
         }
         Ok(store)
     }
@@ -63,30 +63,32 @@ impl Store {
     pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
         let fallback = match &options.fallback {
             Some(url) => Some(clean_url(url)?),
-            None => variable("LEASEHOLD_FALLBACK", "use no fallback")?,
+            None => url_from_env("LEASEHOLD_FALLBACK", "use no fallback")?,
         };
         let fallback = fallback.map(|url| {
             if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
         });
-        let store = Store::choose_first(options)?;
+        let store = Store::choose_primary(options)?;
         let has_password = store.scheme().is_some_and(Scheme::has_password);
         let file = options.url_file.as_deref().filter(|_| options.url.is_none() && has_password);
-        Ok(Store { fallback, url_file: file.and_then(url_file::lasting_path), ..store })
+        Ok(Store { fallback, url_file: file.and_then(url_file::reusable_path), ..store })
     }
 
-    fn choose_first(options: &StoreOptions) -> Result<Store, Fault> {
+    fn choose_primary(options: &StoreOptions) -> Result<Store, Fault> {
         let given = match (&options.url, &options.url_file) {
             (Some(url), _) => Some(clean_url(url)?),
             (None, Some(file)) => Some(url_file::first_url(file)?),
-            (None, None) => variable("LEASEHOLD_URL", "use the store of this user on this host")?,
+            (None, None) => {
+                url_from_env("LEASEHOLD_URL", "use the store of this user on this host")?
+            }
         };
         // `sqlite:` without a path means the default file.
         if let Some(url) = given.filter(|url| url != "sqlite:") {
-            return Store::given(url, options.quiet);
+            return Store::from_user_url(url, options.quiet);
         }
         let path = default_path().map_err(|_| {
             Fault::usage(format!(
-                "no store: set LEASEHOLD_URL, or {STATE_VARIABLE} for a store of this user"
+                "no store: set LEASEHOLD_URL, or {HOME_VARIABLE} for a store of this user"
             ))
         })?;
         if !options.quiet {
@@ -95,33 +97,33 @@ impl Store {
                 path.display()
             ));
         }
-        Ok(Store::at(format!("sqlite:{}", encoded(&path))))
+        Ok(Store::from_url(format!("sqlite:{}", encode_path(&path))))
     }
 
-    fn given(url: String, quiet: bool) -> Result<Store, Fault> {
-        if let Some(meant) = with_scheme(&url) {
-            return Err(Fault::usage(format!("{url:?} has no scheme; did you mean {meant}?")));
+    fn from_user_url(url: String, quiet: bool) -> Result<Store, Fault> {
+        if let Some(suggestion) = guess_url(&url) {
+            return Err(Fault::usage(format!("{url:?} has no scheme; did you mean {suggestion}?")));
         }
-        let whole = from_root(&url);
-        let doubt = if lacks_drive(&url) {
+        let full = absolute_url(&url);
+        let caveat = if lacks_drive(&url) {
             Some("a path without a drive letter names a different lock file on each drive")
         } else {
-            whole.as_ref().map(|_| "a relative path names a different lock file in each directory")
+            full.as_ref().map(|_| "a relative path names a different lock file in each directory")
         };
-        let url = whole.unwrap_or(url);
-        if let Some(doubt) = doubt.filter(|_| !quiet) {
-            print_message(format_args!("using {}: {doubt}", Url::parse(&url).path()));
+        let url = full.unwrap_or(url);
+        if let Some(caveat) = caveat.filter(|_| !quiet) {
+            print_message(format_args!("using {}: {caveat}", Url::parse(&url).path()));
         }
-        Ok(Store::at(url))
+        Ok(Store::from_url(url))
     }
 
     /// Returns the store for a URL that was already validated.
-    pub fn at(url: impl Into<String>) -> Store {
+    pub fn from_url(url: impl Into<String>) -> Store {
         Store { url: url.into(), fallback: None, url_file: None }
     }
 
     /// Returns the store with another URL.
-    pub fn moved_to(self, url: &str) -> Store {
+    pub fn with_url(self, url: &str) -> Store {
         Store { url: url.into(), ..self }
     }
 
@@ -200,7 +202,7 @@ impl Store {
     /// # Errors
     /// Errors of [`Client::connect`].
     pub async fn connect(&self, label: Option<&str>) -> Result<Client, Error> {
-        self.connect_by(Client::builder().label(label.map(String::from))).await
+        self.connect_with(Client::builder().label(label.map(String::from))).await
     }
 
     /// Connects a client that creates nothing in the store, and needs only read privileges.
@@ -208,31 +210,31 @@ impl Store {
     /// # Errors
     /// Errors of [`Client::connect`].
     pub async fn connect_read_only(&self) -> Result<Client, Error> {
-        self.connect_by(Client::builder().read_only(true)).await
+        self.connect_with(Client::builder().read_only(true)).await
     }
 
     /// Connects with these options.
     ///
     /// # Errors
     /// Errors of [`Client::connect`].
-    pub async fn connect_by(&self, mut builder: ClientBuilder) -> Result<Client, Error> {
+    pub async fn connect_with(&self, mut builder: ClientBuilder) -> Result<Client, Error> {
         if self.url_file.is_some() {
             let store = self.clone();
             let current = move || store.credentials_in(&store.current_url());
             builder = builder.credentials(move || Ok(current().ok_or("the URL has changed")?));
         }
-        self.connect_as_built(builder).await
+        self.connect_ignoring_url_file(builder).await
     }
 
     /// Connects with a builder that may have its own credential provider, ignoring `--url-file`.
     ///
     /// # Errors
     /// Errors of [`Client::connect`].
-    pub async fn connect_as_built(&self, builder: ClientBuilder) -> Result<Client, Error> {
+    pub async fn connect_ignoring_url_file(&self, builder: ClientBuilder) -> Result<Client, Error> {
         let builder = match self.fallback.as_deref() {
             None => builder,
             Some(LOCAL_UNSAFE) => {
-                builder.fallback(Fallback::LocalUnsafe).observer(Arc::new(Unprotected))
+                builder.fallback(Fallback::LocalUnsafe).observer(Arc::new(UnprotectedWarning))
             }
             Some(url) => builder.fallback(url),
         };
@@ -241,24 +243,24 @@ impl Store {
 
     /// Returns a hash that is equal for equal stores, and reveals no password.
     pub fn fingerprint(&self) -> String {
-        hashed(&Url::parse(&absolute(&self.url)).identity())
+        stable_hash(&Url::parse(&canonical_url(&self.url)).identity())
     }
 
     /// Returns the fingerprint as version `f572e2c` computes it, from the URL as written.
     pub fn literal_fingerprint(&self) -> String {
-        hashed(&Url::parse(&absolute(&self.url)).literal_identity())
+        stable_hash(&Url::parse(&canonical_url(&self.url)).literal_identity())
     }
 
     /// Hashes the user and the environment variables that make one URL name different stores.
-    pub fn place(&self) -> String {
-        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    pub fn context_hash(&self) -> String {
+        let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let user = Url::parse(&self.url).database_of_user().map(|user| format!("@{user}"));
-        hashed(&(user.unwrap_or_default() + &led_by(&self.url, variable)))
+        stable_hash(&(user.unwrap_or_default() + &endpoint_env(&self.url, env)))
     }
 }
 
 /// Hashes with FNV-1a, which is stable across versions, unlike the standard library's hashers.
-pub fn hashed(text: &str) -> String {
+pub fn stable_hash(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
@@ -266,9 +268,9 @@ pub fn hashed(text: &str) -> String {
 }
 
 /// Warns when a lock is granted that excludes no other process.
-struct Unprotected;
+struct UnprotectedWarning;
 
-impl Observer for Unprotected {
+impl Observer for UnprotectedWarning {
     fn saw(&self, event: &Observed) {
         if matches!(event.what, What::Unprotected) {
             print_message(format_args!(
@@ -281,7 +283,7 @@ impl Observer for Unprotected {
 
 /// Reads a URL from the environment. An unusable one is an error: if it were ignored, the lock
 /// would be in another store.
-fn variable(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
+fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     let Some(value) = std::env::var_os(name) else { return Ok(None) };
     let value = value.to_str().ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
     let url = clean_url(value).map_err(|error| Fault::usage(format!("{name}: {error}")))?;
@@ -292,16 +294,16 @@ fn variable(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
 }
 
 /// Guesses the URL for `HOST:PORT,…` from well-known ports. `None` if it may contain a password.
-fn with_scheme(text: &str) -> Option<String> {
-    let (places, path) = text.split_once('/').unwrap_or((text, "0"));
+fn guess_url(text: &str) -> Option<String> {
+    let (addresses, path) = text.split_once('/').unwrap_or((text, "0"));
     let is_number = |text: &str| text.parse::<u16>().is_ok();
-    let port = |place| {
-        let (host, port) = str::split_once(place, ':')?;
+    let port_of = |address| {
+        let (host, port) = str::split_once(address, ':')?;
         let is_host =
             !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
         (is_host && is_number(port)).then_some(port)
     };
-    let ports = places.split(',').map(port).collect::<Option<Vec<&str>>>()?;
+    let ports = addresses.split(',').map(port_of).collect::<Option<Vec<&str>>>()?;
     let scheme = match ports[..] {
         ["2379", ..] => "etcd",
         ["2181", ..] => "zookeeper",
@@ -315,7 +317,7 @@ fn with_scheme(text: &str) -> Option<String> {
 
 /// Returns true for a `sqlite:` URL with a relative path.
 pub fn is_relative(url: &str) -> bool {
-    from_root(url).is_some()
+    absolute_url(url).is_some()
 }
 
 /// Returns true for a `sqlite:` URL whose Windows path starts at the root of the current drive.
@@ -325,20 +327,20 @@ fn lacks_drive(url: &str) -> bool {
 }
 
 /// Makes the relative path of a `sqlite:` URL absolute.
-fn from_root(url: &str) -> Option<String> {
+fn absolute_url(url: &str) -> Option<String> {
     let rest = url.strip_prefix("sqlite:")?;
     if rest.is_empty() || rest.starts_with(['/', '?', ':']) || Path::new(rest).is_absolute() {
         return None;
     }
     // `absolute` also removes redundant parts at the start of a path, such as `./`.
     let (relative, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
-    let here = std::env::current_dir().ok()?;
-    let whole = path::absolute(Path::new(&encoded(&here)).join(relative)).ok()?;
-    Some(format!("sqlite:{}{options}", whole.display()))
+    let cwd = std::env::current_dir().ok()?;
+    let full = path::absolute(Path::new(&encode_path(&cwd)).join(relative)).ok()?;
+    Some(format!("sqlite:{}{options}", full.display()))
 }
 
 /// Percent-encodes the characters that would end a path in a URL, or be dropped from it.
-fn encoded(path: &Path) -> String {
+fn encode_path(path: &Path) -> String {
     let mut text = String::new();
     for c in path.display().to_string().chars() {
         if matches!(c, '%' | '?') || c.is_ascii_control() {
@@ -351,30 +353,30 @@ fn encoded(path: &Path) -> String {
 }
 
 /// The environment variables that point one URL to different stores, by scheme.
-const LEADING: [(&str, &[&str]); 3] = [
+const ENDPOINT_VARIABLES: [(&str, &[&str]); 3] = [
     ("az:", &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]),
     ("kubernetes:", &["KUBECONFIG"]),
     ("s3:", &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"]),
 ];
 
 /// Returns the endpoint variables for this URL with their values. Empty for most stores.
-fn led_by(url: &str, variable: impl Fn(&str) -> Option<String>) -> String {
-    let of_store = LEADING.iter().filter(|(scheme, _)| url.starts_with(scheme));
-    let names = of_store.flat_map(|(_, names)| names.iter());
-    names.filter_map(|name| Some(format!("\n{name}={}", variable(name)?))).collect()
+fn endpoint_env(url: &str, env: impl Fn(&str) -> Option<String>) -> String {
+    let matching = ENDPOINT_VARIABLES.iter().filter(|(scheme, _)| url.starts_with(scheme));
+    let names = matching.flat_map(|(_, names)| names.iter());
+    names.filter_map(|name| Some(format!("\n{name}={}", env(name)?))).collect()
 }
 
 /// Resolves the path of a `sqlite:` URL, so that it means the same file from any directory.
-fn absolute(url: &str) -> String {
+fn canonical_url(url: &str) -> String {
     let parsed = Url::parse(url);
     if parsed.scheme() != Some(Scheme::Sqlite) {
         return url.into();
     }
     let (path, query) = (parsed.path(), parsed.query().unwrap_or_default());
-    let whole = fs::canonicalize(path)
+    let full = fs::canonicalize(path)
         .or_else(|_| std::path::absolute(path))
         .unwrap_or_else(|_| path.into());
-    format!("sqlite:{}?{query}", whole.display())
+    format!("sqlite:{}?{query}", full.display())
 }
 
 #[cfg(test)]
@@ -382,11 +384,11 @@ mod tests {
     use super::*;
 
     fn store(url: &str) -> Store {
-        Store::at(url)
+        Store::from_url(url)
     }
 
     #[test]
-    fn a_fingerprint_knows_the_store_and_not_the_user() {
+    fn fingerprint_depends_on_store_but_not_user() {
         assert_eq!(store("redis://a:b@h:1/0").fingerprint(), store("redis://h:1/0").fingerprint());
         assert_ne!(store("redis://h:1/0").fingerprint(), store("redis://h:2/0").fingerprint());
         assert_eq!(
@@ -397,16 +399,16 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_is_the_same_for_all_spellings_of_a_store() {
-        for spellings in [
+    fn equivalent_urls_have_same_fingerprint() {
+        for variants in [
             &["redis://h", "redis://h:6379/", "redis://u:p@h/0", "redis://h?db=0"][..],
             &["redis://h:7/1?prefix=x", "redis://h:7?db=1&prefix=x", "redis://h:7/?prefix=x&db=1"],
             &["redis://[::1]/2", "redis://[::1]:6379?db=2"],
             &["postgres://h/app", "postgresql://u@h:5432/app"],
             &["mysql://h/app", "mariadb://h:3306/app"],
         ] {
-            let first = store(spellings[0]).fingerprint();
-            for url in spellings {
+            let first = store(variants[0]).fingerprint();
+            for url in variants {
                 assert_eq!(store(url).fingerprint(), first, "{url}");
             }
         }
@@ -421,26 +423,28 @@ mod tests {
     }
 
     #[test]
-    fn a_user_without_a_database_in_the_url_has_one_of_that_name() {
-        let place = |url: &str| Store::at(url).place();
-        assert_ne!(place("postgres://one:p@h"), place("postgres://other:p@h"));
-        assert_ne!(place("postgres://one@h/?schema=x"), place("postgres://h/?schema=x&user=other"));
-        assert_eq!(place("postgres://one@h/app"), place("postgres://other@h/app"));
-        assert!(!place("postgres://one@h").contains("one"), "the command gets this text");
+    fn user_counts_only_if_url_has_no_database() {
+        let hash = |url: &str| Store::from_url(url).context_hash();
+        assert_ne!(hash("postgres://one:p@h"), hash("postgres://other:p@h"));
+        assert_ne!(hash("postgres://one@h/?schema=x"), hash("postgres://h/?schema=x&user=other"));
+        assert_eq!(hash("postgres://one@h/app"), hash("postgres://other@h/app"));
+        assert!(!hash("postgres://one@h").contains("one"), "the command gets this text");
     }
 
     #[test]
-    fn a_url_whose_store_the_environment_names_is_told_from_itself_elsewhere() {
+    fn endpoint_variables_distinguish_equal_urls() {
         let in_cluster = |file: &'static str| {
-            led_by("kubernetes://ops", move |name| (name == "KUBECONFIG").then(|| file.to_owned()))
+            endpoint_env("kubernetes://ops", move |name| {
+                (name == "KUBECONFIG").then(|| file.to_owned())
+            })
         };
         assert_ne!(in_cluster("one.yaml"), in_cluster("other.yaml"));
-        assert_eq!(led_by("kubernetes://ops", |_| None), "");
-        assert_eq!(led_by("redis://h", |_| Some("x".to_owned())), "");
+        assert_eq!(endpoint_env("kubernetes://ops", |_| None), "");
+        assert_eq!(endpoint_env("redis://h", |_| Some("x".to_owned())), "");
     }
 
     #[test]
-    fn a_store_is_named_with_its_address_and_without_a_secret() {
+    fn title_has_address_and_no_secret() {
         for (url, title) in [
             ("redis://u:secret@h:1/0?prefix=x", "Redis at h:1"),
             ("redis+sentinel://a:1,b:2/main?sentinel_password=secret", "Redis at a:1,b:2"),
@@ -461,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_a_scheme_gets_that_of_its_port() {
+    fn scheme_is_guessed_from_port() {
         for (text, scheme) in [
             ("localhost:6379", "redis"),
             ("10.0.0.1:6379/2", "redis"),
@@ -469,7 +473,7 @@ mod tests {
             ("a:2379,b:2379", "etcd"),
             ("zk:2181", "zookeeper"),
         ] {
-            assert_eq!(with_scheme(text), Some(format!("{scheme}://{text}")));
+            assert_eq!(guess_url(text), Some(format!("{scheme}://{text}")));
         }
         for other in [
             "redis://h:1",
@@ -480,18 +484,18 @@ mod tests {
             "h:1/secret",
             ":1",
         ] {
-            assert_eq!(with_scheme(other), None, "{other}");
+            assert_eq!(guess_url(other), None, "{other}");
         }
     }
 
     #[test]
-    fn a_relative_path_becomes_absolute_and_keeps_its_options() {
+    fn relative_path_becomes_absolute_and_keeps_options() {
         assert_eq!(
-            from_root("sqlite:./a%3f.db?fs=any"),
+            absolute_url("sqlite:./a%3f.db?fs=any"),
             Some(format!("sqlite:{}{}a%3f.db?fs=any", cwd(), path::MAIN_SEPARATOR))
         );
         for other in ["sqlite:/a.db", "sqlite:///a.db", "sqlite:", "sqlite::memory:", "redis://h"] {
-            assert_eq!(from_root(other), None, "{other}");
+            assert_eq!(absolute_url(other), None, "{other}");
         }
     }
 

@@ -10,32 +10,32 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 /// The maximum number of notices for one event. Each costs as much as an acquire and a release.
-pub const MOST_NOTICES: usize = 32;
+pub const MAX_NOTICES: usize = 32;
 
 /// How long posting may delay the exit of this process.
-const LIMIT: Duration = Duration::from_secs(2);
+const POST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A process posts at most [`MAX_NOTICES`] in the background per interval.
-const PERIOD: Duration = Duration::from_secs(5);
+const REFILL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A rate limit for notices: a flush makes an agent lose thousands of locks at once.
 struct NoticeBudget {
-    left: usize,
+    remaining: usize,
     refills_at: Instant,
 }
 
 impl NoticeBudget {
     const fn new() -> NoticeBudget {
-        NoticeBudget { left: 0, refills_at: Instant::from_nanos(0) }
+        NoticeBudget { remaining: 0, refills_at: Instant::from_nanos(0) }
     }
 
     /// Returns how many of the `wanted` notices may be posted.
     fn take(&mut self, now: Instant, wanted: usize) -> usize {
         if now >= self.refills_at {
-            (self.left, self.refills_at) = (MOST_NOTICES, now + PERIOD);
+            (self.remaining, self.refills_at) = (MAX_NOTICES, now + REFILL_INTERVAL);
         }
-        let taken = wanted.min(self.left);
-        self.left -= taken;
+        let taken = wanted.min(self.remaining);
+        self.remaining -= taken;
         taken
     }
 }
@@ -49,29 +49,29 @@ pub fn post_in_background(client: Client, mut notices: Vec<Notice>) -> Option<Jo
 }
 
 /// Returns the notices for locks that were acquired together, after their holder has lost them.
-pub fn of_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> {
+pub fn for_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> {
     let states = guards.into_iter().map(|guard| (guard.claim(), guard.lost().now_or_never()));
-    lost_among(&states.collect::<Vec<_>>())
+    loss_notices(&states.collect::<Vec<_>>())
 }
 
 /// If the store lost some of the locks or an operator revoked them, the others are released as
 /// usual. Otherwise all count as expired. A revocation posts its own notice.
-fn lost_among(states: &[(ClaimId, Option<LostWhy>)]) -> Vec<Notice> {
+fn loss_notices(states: &[(ClaimId, Option<LostWhy>)]) -> Vec<Notice> {
     let were_taken =
-        states.iter().any(|(_, why)| matches!(why, Some(LostWhy::Store | LostWhy::Revoked)));
+        states.iter().any(|(_, loss)| matches!(loss, Some(LostWhy::Store | LostWhy::Revoked)));
     let lost =
-        states.iter().filter(|(_, why)| why.map_or(!were_taken, |it| it != LostWhy::Revoked));
+        states.iter().filter(|(_, loss)| loss.map_or(!were_taken, |it| it != LostWhy::Revoked));
     lost.map(|(claim, _)| Notice::Lost(*claim)).collect()
 }
 
 /// Posts the notices. Errors are ignored, since no lock depends on a notice.
 pub async fn post(client: &Client, notices: Vec<Notice>) {
-    let posts = notices.into_iter().take(MOST_NOTICES).map(async |notice| {
+    let posts = notices.into_iter().take(MAX_NOTICES).map(async |notice| {
         if let Ok(Some(guard)) = client.post(notice).await {
             let _ = guard.release().await;
         }
     });
-    let _ = timeout(LIMIT, join_all(posts)).await;
+    let _ = timeout(POST_TIMEOUT, join_all(posts)).await;
 }
 
 #[cfg(test)]
@@ -79,21 +79,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_thousand_losses_post_a_few_notices_and_later_ones_are_posted_again() {
+    fn notices_are_rate_limited_and_budget_refills() {
         let (mut budget, start) = (NoticeBudget::new(), Instant::from_nanos(1));
 
-        assert_eq!((0..10_000).map(|_| budget.take(start, 1)).sum::<usize>(), MOST_NOTICES);
-        assert_eq!(budget.take(start + PERIOD, 2), 2);
+        assert_eq!((0..10_000).map(|_| budget.take(start, 1)).sum::<usize>(), MAX_NOTICES);
+        assert_eq!(budget.take(start + REFILL_INTERVAL, 2), 2);
     }
 
     #[test]
-    fn of_several_locks_only_the_lost_ones_get_a_notice() {
+    fn only_lost_locks_get_notice() {
         let [one, two] = [1, 2].map(|serial| ClaimId::new(1, serial));
-        let after = |why| lost_among(&[(one, why), (two, None)]);
+        let notices_after = |loss| loss_notices(&[(one, loss), (two, None)]);
 
-        assert_eq!(after(None), [one, two].map(Notice::Lost));
-        assert_eq!(after(Some(LostWhy::Ended)), [one, two].map(Notice::Lost));
-        assert_eq!(after(Some(LostWhy::Store)), [Notice::Lost(one)]);
-        assert_eq!(after(Some(LostWhy::Revoked)), []);
+        assert_eq!(notices_after(None), [one, two].map(Notice::Lost));
+        assert_eq!(notices_after(Some(LostWhy::Ended)), [one, two].map(Notice::Lost));
+        assert_eq!(notices_after(Some(LostWhy::Store)), [Notice::Lost(one)]);
+        assert_eq!(notices_after(Some(LostWhy::Revoked)), []);
     }
 }

@@ -30,14 +30,14 @@ pub fn first_url(file: &Path) -> Result<String, Fault> {
     if let Some(url) = &state.first {
         return Ok(url.clone());
     }
-    let wrong = |why| Fault::usage(format!("--url-file {}: {why}", file.display()));
-    Ok(state.first.insert(read_url(file).map_err(wrong)?).clone())
+    let to_fault = |reason| Fault::usage(format!("--url-file {}: {reason}", file.display()));
+    Ok(state.first.insert(read_url(file).map_err(to_fault)?).clone())
 }
 
 /// Returns a path by which any process can reread the file; `None` for a pipe or a descriptor.
-pub fn lasting_path(file: &Path) -> Option<PathBuf> {
+pub fn reusable_path(file: &Path) -> Option<PathBuf> {
     let is_descriptor =
-        ["/dev/stdin", "/dev/fd", "/proc/self"].iter().any(|it| file.starts_with(it));
+        ["/dev/stdin", "/dev/fd", "/proc/self"].iter().any(|dir| file.starts_with(dir));
     // Not the canonical path: Kubernetes updates a secret by replacing a symbolic link.
     let path = std::path::absolute(file).ok().filter(|file| file.is_file() && !is_descriptor);
     // The keeper gets the path as JSON.
@@ -47,13 +47,13 @@ pub fn lasting_path(file: &Path) -> Option<PathBuf> {
 /// Returns the URL in the file if only its credentials differ from `first`. Otherwise warns, and
 /// returns the last such URL.
 pub fn current_url(file: &Path, first: &str) -> String {
-    let read = read_url(file).map_err(|error| error.to_string()).and_then(|url| {
+    let result = read_url(file).map_err(|error| error.to_string()).and_then(|url| {
         let is_same = Url::parse(&url).credentials_for(&Url::parse(first)).is_some();
-        let why = "it now names another store or other options, which need a restart";
-        if is_same { Ok(url) } else { Err(why.to_owned()) }
+        let reason = "it now names another store or other options, which need a restart";
+        if is_same { Ok(url) } else { Err(reason.to_owned()) }
     });
     let mut state = state();
-    match read {
+    match result {
         Ok(url) => (state.last_good, state.problem) = (Some(url), None),
         Err(problem) if state.problem.as_ref() != Some(&problem) => {
             let file = file.display();
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_libpq_string_is_read_whole_and_a_url_to_the_end_of_its_line() {
+    fn libpq_string_is_read_whole_and_url_to_end_of_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for (text, url) in [
             ("host=h port=1 user=u\ndbname=app\n", "postgres://u@h:1/app?sslmode=prefer"),
@@ -108,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_utf16_is_read_as_powershell_writes_it() {
+    fn utf16_file_from_powershell_is_read() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "\u{feff}redis://h/0?prefix=größe\r\nsecond line\r\n";
-        for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
-            let bytes: Vec<u8> = text.encode_utf16().flat_map(bytes_of).collect();
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
             std::fs::write(file.path(), &bytes).unwrap();
             assert_eq!(read_url(file.path()).unwrap(), "redis://h/0?prefix=größe");
 

@@ -12,96 +12,105 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The maximum difference between two clock rates that the library tolerates.
-const DRIFT_PPM: i64 = 10_000;
+const MAX_DRIFT_PPM: i64 = 10_000;
 
 /// Runs all checks of this host.
 pub fn checks() -> Vec<Finding> {
-    vec![clock(), rate(), sync(), namespace(), processes(), cpu::check()]
+    vec![
+        check_clock(),
+        check_rate(),
+        check_sync(),
+        check_namespace(),
+        check_processes(),
+        cpu::check(),
+    ]
 }
 
 /// Checks that the deadline clock exists, advances and supports timers.
-fn clock() -> Finding {
+fn check_clock() -> Finding {
     let id = "host.clock";
-    let broken = |what: String| {
-        Finding::danger(id, "the clock that counts suspend does not work", what)
+    let broken = |observed: String| {
+        Finding::danger(id, "the clock that counts suspend does not work", observed)
             .means("lease deadlines cannot be detected in time on this host: two clients may hold the lock")
             .remedy("uname -r    # Linux 3.15 or newer is needed")
     };
     let now = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
-    let (boot, before) = (now(ClockId::Boottime), now(ClockId::Monotonic));
+    let (boot_start, mono_start) = (now(ClockId::Boottime), now(ClockId::Monotonic));
     std::thread::sleep(Duration::from_millis(20));
-    let (after, later) = (now(ClockId::Monotonic), now(ClockId::Boottime));
-    let (moved, passed) = (later.saturating_sub(boot), after.saturating_sub(before));
+    let (mono_end, boot_end) = (now(ClockId::Monotonic), now(ClockId::Boottime));
+    let (advanced, elapsed) =
+        (boot_end.saturating_sub(boot_start), mono_end.saturating_sub(mono_start));
     // The boot clock's interval encloses the monotonic one, and a suspend only lengthens it.
-    if moved + Duration::from_millis(1) < passed {
-        return broken(format!("CLOCK_BOOTTIME moved by {moved:?} in {passed:?}"));
+    if advanced + Duration::from_millis(1) < elapsed {
+        return broken(format!("CLOCK_BOOTTIME moved by {advanced:?} in {elapsed:?}"));
     }
     if let Err(error) = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC) {
         return broken(format!("no timerfd of CLOCK_BOOTTIME: {error}"));
     }
-    let suspended = later.saturating_sub(after).as_secs();
-    let seen = format!("CLOCK_BOOTTIME has counted {suspended} s of suspend since the boot");
-    Finding::ok(id, "the clock that counts suspend works", seen)
+    let suspended = boot_end.saturating_sub(mono_end).as_secs();
+    let observed = format!("CLOCK_BOOTTIME has counted {suspended} s of suspend since the boot");
+    Finding::ok(id, "the clock that counts suspend works", observed)
 }
 
-fn rate() -> Finding {
-    let Ok(correction) = os::clock_correction() else { return hidden("host.clock_rate") };
-    judge_rate(correction.rate_ppm)
+fn check_rate() -> Finding {
+    let Ok(correction) = os::clock_correction() else { return not_visible("host.clock_rate") };
+    evaluate_rate(correction.rate_ppm)
 }
 
-fn judge_rate(ppm: i64) -> Finding {
+fn evaluate_rate(ppm: i64) -> Finding {
     let id = "host.clock_rate";
-    let seen = format!("the rate is adjusted by {ppm} ppm; leases tolerate {DRIFT_PPM} ppm");
-    let check = match ppm.unsigned_abs() {
-        0..=1000 => return Finding::ok(id, "the clocks run at their natural rate", seen),
-        1001..=9999 => Finding::warning(id, "the clock rate is strongly adjusted", seen),
-        _ => Finding::danger(id, "the clock rate is off by more than leases tolerate", seen),
+    let observed =
+        format!("the rate is adjusted by {ppm} ppm; leases tolerate {MAX_DRIFT_PPM} ppm");
+    let finding = match ppm.unsigned_abs() {
+        0..=1000 => return Finding::ok(id, "the clocks run at their natural rate", observed),
+        1001..=9999 => Finding::warning(id, "the clock rate is strongly adjusted", observed),
+        _ => Finding::danger(id, "the clock rate is off by more than leases tolerate", observed),
     };
-    check
+    finding
         .means("leases assume that the clock rates of holder and store differ by 1 % at most: with a slower clock here, a holder detects an expiry too late")
         .remedy("adjtimex --print    # tick should be 10000, frequency within ±500 ppm; chronyc tracking shows the time source")
 }
 
-fn sync() -> Finding {
+fn check_sync() -> Finding {
     let id = "host.sync";
-    let Ok(correction) = os::clock_correction() else { return hidden(id) };
+    let Ok(correction) = os::clock_correction() else { return not_visible(id) };
     if !correction.unsynchronised {
         let error = Duration::from_micros(correction.max_error_us.unsigned_abs());
-        let seen = format!("synchronised, at most {error:?} off");
-        return Finding::ok(id, "the time of day is synchronised", seen);
+        let observed = format!("synchronised, at most {error:?} off");
+        return Finding::ok(id, "the time of day is synchronised", observed);
     }
     // Only a lock file's lowest token depends on this clock. VMs are often synchronised externally.
-    let seen = "the kernel's clock is marked unsynchronised";
-    Finding::note(id, "the clock is not synchronised", seen)
+    let observed = "the kernel's clock is marked unsynchronised";
+    Finding::note(id, "the clock is not synchronised", observed)
         .means(
             "exclusion does not depend on it; the order of tokens does if the store loses its data",
         )
         .remedy("timedatectl set-ntp true")
 }
 
-fn hidden(id: &'static str) -> Finding {
-    let seen = "adjtimex is not allowed, as in some containers";
-    Finding::ok(id, "the kernel's clock adjustments cannot be read here", seen)
+fn not_visible(id: &'static str) -> Finding {
+    let observed = "adjtimex is not allowed, as in some containers";
+    Finding::ok(id, "the kernel's clock adjustments cannot be read here", observed)
 }
 
-fn namespace() -> Finding {
+fn check_namespace() -> Finding {
     let id = "host.time_namespace";
     let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
-    let moved: Vec<String> = offsets
+    let shifted: Vec<String> = offsets
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .filter(|line| !line.ends_with(" 0 0"))
         .collect();
-    if moved.is_empty() {
-        let seen = "no time namespace with an offset";
-        return Finding::ok(id, "the clocks are those of the host", seen);
+    if shifted.is_empty() {
+        let observed = "no time namespace with an offset";
+        return Finding::ok(id, "the clocks are those of the host", observed);
     }
-    Finding::note(id, "this is a time namespace of its own", moved.join(", "))
+    Finding::note(id, "this is a time namespace of its own", shifted.join(", "))
         .means("locks stay safe; of a sqlite: store that is shared with others, a dead holder's lock is free only one TTL and 1 % after it was first seen")
 }
 
 /// Checks that `leasehold run` can terminate every process that its command started.
-fn processes() -> Finding {
+fn check_processes() -> Finding {
     let id = "host.processes";
     let mut missing = Vec::new();
     if set_child_subreaper(Some(getpid())).is_err() {
@@ -117,8 +126,8 @@ fn processes() -> Finding {
         missing.push("no /proc/PID/task/TID/children");
     }
     if missing.is_empty() {
-        let seen = "subreaper, parent-death signal, /proc";
-        return Finding::ok(id, "leasehold run can terminate the whole process tree", seen);
+        let observed = "subreaper, parent-death signal, /proc";
+        return Finding::ok(id, "leasehold run can terminate the whole process tree", observed);
     }
     Finding::warning(id, "leasehold run cannot terminate the whole process tree", missing.join(", "))
         .means("background processes of a command under `leasehold run` may outlive the lease, and overlap with the next holder")
@@ -131,19 +140,19 @@ mod tests {
     use leasehold::diagnose::Severity;
 
     #[test]
-    fn the_harder_the_clocks_are_steered_the_worse() {
-        let of = |ppm| judge_rate(ppm).severity;
+    fn severity_grows_with_clock_rate_correction() {
+        let severity = |ppm| evaluate_rate(ppm).severity;
         assert_eq!(
-            (of(0), of(-500), of(2000), of(-9000)),
+            (severity(0), severity(-500), severity(2000), severity(-9000)),
             (Severity::Ok, Severity::Ok, Severity::Warning, Severity::Warning)
         );
-        assert_eq!((of(10_000), of(-100_000)), (Severity::Danger, Severity::Danger));
+        assert_eq!((severity(10_000), severity(-100_000)), (Severity::Danger, Severity::Danger));
     }
 
     #[test]
-    fn an_ordinary_host_has_no_more_than_notes() {
-        for check in [clock(), sync(), namespace(), processes()] {
-            assert!(check.severity <= Severity::Note, "{check:?}");
+    fn ordinary_host_has_only_notes() {
+        for finding in [check_clock(), check_sync(), check_namespace(), check_processes()] {
+            assert!(finding.severity <= Severity::Note, "{finding:?}");
         }
     }
 }

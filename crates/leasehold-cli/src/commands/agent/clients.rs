@@ -52,7 +52,7 @@ impl StoreClients {
         store.fallback = hello.fallback.clone().or(store.fallback);
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
         // All processes of one agent share one in-memory store, even if the URL is the agent's own.
-        let store = if store.url() == "memory:" { store.moved_to("memory:agent") } else { store };
+        let store = if store.url() == "memory:" { store.with_url("memory:agent") } else { store };
         let store = if hello.no_fallback { store.without_fallback() } else { store };
         // Processes in some containers are invisible to the agent: use the id that they report.
         let visible = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
@@ -124,7 +124,7 @@ mod tests {
     fn clients(url: &str) -> StoreClients {
         let cli = Cli::try_parse_from(["leasehold", "agent", "--url", url]).unwrap();
         let Command::Agent(args) = cli.command else { panic!("{:?}", cli.command) };
-        StoreClients::new(args.store.options())
+        StoreClients::new(args.store.to_options())
     }
 
     fn hello(url: Option<&str>) -> Hello {

@@ -4,7 +4,7 @@ use super::requests::AcquireOrder;
 use super::stored::StoredLocks;
 use super::ticket::Ticket;
 use crate::os::now;
-use crate::output::released::no_cooldown;
+use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
 use crate::store::notices;
 use futures_util::FutureExt;
@@ -181,7 +181,7 @@ impl AgentHold {
         let was_held = self.guards.release().await.ok().map(|all| all.iter().all(was_held));
         let warning = match was_held {
             Some(false) | None if starts_cooldown => {
-                let warning = no_cooldown(name.as_str());
+                let warning = cooldown_warning(name.as_str());
                 print_message(format_args!("warning: {warning}"));
                 Some(warning)
             }

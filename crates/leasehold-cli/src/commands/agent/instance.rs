@@ -1,8 +1,8 @@
 //! Identifies an agent process, so that its successor can verify that it has exited.
 
 use crate::os::peer::ProcessState;
-use crate::os::service::state_of;
-use crate::store::hashed;
+use crate::os::service::process_state;
+use crate::store::stable_hash;
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -25,7 +25,7 @@ pub fn own() -> Option<&'static str> {
 pub async fn has_exited(instance: &str) -> bool {
     let Some(pid) = visible_pid(instance).filter(|_| own() != Some(instance)) else { return false };
     let exited = async {
-        while state_of(pid) != ProcessState::Exited {
+        while process_state(pid) != ProcessState::Exited {
             sleep(POLL_INTERVAL).await;
         }
     };
@@ -45,5 +45,5 @@ fn pid_scope() -> Option<String> {
     }
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    Some(hashed(&format!("{boot}{}", namespace.display())))
+    Some(stable_hash(&format!("{boot}{}", namespace.display())))
 }

@@ -141,9 +141,9 @@ impl StoreLink {
         let (client, capacities) = CapacityNews::of(client);
         let connected = if credentials.is_some() {
             let supplied = Arc::clone(&self.credentials);
-            store.connect_as_built(client.credentials(move || supplied.current())).await
+            store.connect_ignoring_url_file(client.credentials(move || supplied.current())).await
         } else {
-            store.connect_by(client).await
+            store.connect_with(client).await
         };
         match connected {
             Ok(client) => drop(self.connected.set(Connected {

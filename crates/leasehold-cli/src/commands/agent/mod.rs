@@ -19,10 +19,10 @@ use crate::args::Agent;
 use crate::os::listener::{self, AgentListener};
 use crate::os::service::{self, StandardStreams};
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::print_message;
 use crate::store::Store;
-use crate::store::client::on_runtime;
+use crate::store::client::block_on;
 use server::AgentServer;
 use session::Session;
 use std::cell::Cell;
@@ -40,7 +40,7 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
     if args.detach && args.socket.is_none() && !listener::IS_INHERITED {
         return Err(Fault::usage(r"on Windows, --detach needs --socket \\.\pipe\NAME"));
     }
-    if args.detach && listener::detach().map_err(refused)? {
+    if args.detach && listener::detach().map_err(os_fault)? {
         return Ok(exit::OK);
     }
     if args.socket.is_none() && !io::stdin().is_terminal() && !io::stdout().is_terminal() {
@@ -50,25 +50,25 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
     }
     // Each client needs a file descriptor, and its connections to the store need several more.
     service::raise_file_limit();
-    on_runtime(serve(args))
+    block_on(serve(args))
 }
 
 async fn serve(args: Agent) -> Result<Code, Fault> {
     // No signal may terminate the process: a signal to a whole process group also reaches the
     // agent, while its clients still need their locks.
-    let end = service::any_end_signal().map_err(refused)?;
+    let end = service::agent_shutdown_signal().map_err(os_fault)?;
     if args.store.url.is_some() || args.store.url_file.is_some() {
-        check(&Store::choose_any(&args.store.options())?).await?;
+        check(&Store::choose_any(&args.store.to_options())?).await?;
     }
-    let server = Rc::new(AgentServer::new(args.store.options()));
+    let server = Rc::new(AgentServer::new(args.store.to_options()));
     let code = Cell::new(exit::OK);
-    let end = async { code.set(Code::of_service(end.await)) };
+    let end = async { code.set(Code::from_shutdown(end.await)) };
     let bind = |path: &Path| {
         let wrong = |error| Fault::usage(format!("--socket {}: {error}", path.display()));
         AgentListener::bind(path, args.mode).map_err(wrong)
     };
     // A service manager may own the socket, so that new clients queue up during an agent restart.
-    let listener = match AgentListener::inherited().map_err(refused)? {
+    let listener = match AgentListener::inherited().map_err(os_fault)? {
         None => args.socket.as_deref().map(bind).transpose()?,
         inherited => inherited,
     };
@@ -78,7 +78,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
         }
         Some(mut listener) => {
             server.accept(&mut listener, true, server.abandoned()).await;
-            listener.remove_private();
+            listener.remove_private_dir();
         }
         None => serve_pipes(&server).await?,
     }
@@ -134,5 +134,5 @@ fn no_pipe(error: io::Error) -> Fault {
             "the agent reads and writes pipes, not files: write `cat FILE | leasehold agent | cat`",
         );
     }
-    refused(error)
+    os_fault(error)
 }

@@ -1,7 +1,7 @@
 //! The requests of the agent protocol (`docs/internals/protocol.md`).
 
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
-use crate::lease::lock::lock;
+use crate::lease::lock::build_lock;
 use crate::store::Store;
 use leasehold::url::clean_url;
 use leasehold::{Client, Credentials, Error, Lock, LockSet, Renewal};
@@ -439,7 +439,7 @@ impl AcquireOrder {
             fsync: self.fsync,
         };
         // After a loss, `lock_delay` must also apply to this client's own tasks.
-        let lock = lock(client, name, &options)?.local_queue(self.lock_delay_ms == 0);
+        let lock = build_lock(client, name, &options)?.local_queue(self.lock_delay_ms == 0);
         Ok(match &self.label {
             Some(label) => lock.label(label),
             None => lock,

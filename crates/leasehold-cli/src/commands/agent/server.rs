@@ -4,7 +4,7 @@ use super::clients::StoreClients;
 use super::lines::Outbox;
 use super::session::{Session, SessionContext};
 use crate::args::options::StoreOptions;
-use crate::os::listener::{Accepted, AgentListener};
+use crate::os::listener::{AcceptedConnection, AgentListener};
 use leasehold::Error;
 use std::cell::Cell;
 use std::pin::pin;
@@ -60,11 +60,11 @@ impl AgentServer {
         }
     }
 
-    fn serve(self: &Rc<AgentServer>, client: Accepted, own_user: bool) {
+    fn serve(self: &Rc<AgentServer>, client: AcceptedConnection, own_user: bool) {
         let server = Rc::clone(self);
         server.sessions.set(server.sessions.get() + 1);
         spawn_local(async move {
-            if let Some(user) = client.other_than.filter(|_| own_user) {
+            if let Some(user) = client.foreign_to_uid.filter(|_| own_user) {
                 let error = Error::permission(format!("this agent serves user {user} only"));
                 let (outbox, write) = Outbox::new(client.output);
                 outbox.fail(1, error);

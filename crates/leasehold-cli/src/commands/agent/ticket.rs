@@ -4,7 +4,7 @@
 
 use super::requests::AcquireOrder;
 use crate::output::view::millis;
-use crate::store::hashed;
+use crate::store::stable_hash;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leasehold::fence::Fence;
@@ -94,7 +94,7 @@ impl Ticket {
         let locks = locks.map(|(name, it)| (name.clone(), it.claim.to_string(), it.token.as_u64()));
         let json: TicketJson<_> = (locks.collect(), &self.options);
         let body = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&json).expect("its keys are strings"));
-        format!("{PREFIX}{body}.{}", short(&hashed(&body)))
+        format!("{PREFIX}{body}.{}", short(&stable_hash(&body)))
     }
 
     /// Parses a ticket, ignoring all whitespace and any surrounding quotes.
@@ -105,7 +105,7 @@ impl Ticket {
         let text = text.replace(|it: char| it.is_whitespace() || it == '\u{feff}', "");
         let text = text.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']);
         let why = match text.strip_prefix(PREFIX).map(|rest| rest.rsplit_once('.')) {
-            Some(Some((body, checksum))) if checksum == short(&hashed(body)) => {
+            Some(Some((body, checksum))) if checksum == short(&stable_hash(body)) => {
                 match Ticket::read(body) {
                     Some(ticket) => return Ok(ticket),
                     None => "this agent cannot read it; it may be from a later release",
@@ -190,7 +190,7 @@ mod tests {
 
     fn with_checksum(json: &str) -> String {
         let body = URL_SAFE_NO_PAD.encode(json);
-        format!("lh1.{body}.{}", &hashed(&body)[8..])
+        format!("lh1.{body}.{}", &stable_hash(&body)[8..])
     }
 
     #[test]

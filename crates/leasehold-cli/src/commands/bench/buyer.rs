@@ -5,9 +5,9 @@ use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopRepl
 use super::protocols::{BenchHold, BenchLock};
 use crate::os::{self, child_process, json_lines, signals};
 use crate::output::exit;
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::store::Store;
-use crate::store::client::on_runtime;
+use crate::store::client::block_on;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream as StdStream;
@@ -29,7 +29,7 @@ const THOUGHT: Duration = Duration::from_millis(2);
 pub fn main(args: &[OsString]) -> ExitCode {
     match socket(args) {
         Ok(socket) => {
-            let _ = on_runtime(serve(socket));
+            let _ = block_on(serve(socket));
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -41,7 +41,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 
 fn socket(args: &[OsString]) -> io::Result<StdStream> {
     let [fd] = args else { return Err(ErrorKind::InvalidInput.into()) };
-    let socket = child_process::parent(fd)?;
+    let socket = child_process::parent_link(fd)?;
     // The parent handles the signals that a terminal sends to the whole process group.
     signals::block(&signals::FORWARDED)?;
     socket.set_nonblocking(true)?;
@@ -51,7 +51,7 @@ fn socket(args: &[OsString]) -> io::Result<StdStream> {
 type MessageLines = Lines<BufReader<OwnedReadHalf>>;
 
 async fn serve(socket: StdStream) -> Result<(), Fault> {
-    let (reading, writing) = UnixStream::from_std(socket).map_err(refused)?.into_split();
+    let (reading, writing) = UnixStream::from_std(socket).map_err(os_fault)?.into_split();
     let mut lines = BufReader::new(reading).lines();
     let Some(setup) = next::<BuyerSetup>(&mut lines).await else { return Ok(()) };
     let (to_parent, messages) = unbounded_channel();
@@ -70,7 +70,7 @@ async fn buy_all(
     lines: &mut MessageLines,
     to_parent: &UnboundedSender<BuyerMessage>,
 ) -> Result<(), Fault> {
-    let (store, ttl) = (Store::at(&setup.url), Duration::from_millis(setup.ttl_ms));
+    let (store, ttl) = (Store::from_url(&setup.url), Duration::from_millis(setup.ttl_ms));
     let lock = BenchLock::open(&store, setup.protocol, &setup.name, ttl).await?;
     let _ = to_parent.send(BuyerMessage::Up);
     let mut answer = Ok(());
@@ -159,7 +159,7 @@ async fn write_messages(
     mut messages: UnboundedReceiver<BuyerMessage>,
 ) {
     while let Some(message) = messages.recv().await {
-        if writing.write_all(&json_lines::line(&message)).await.is_err() {
+        if writing.write_all(&json_lines::encode(&message)).await.is_err() {
             return;
         }
     }

@@ -105,7 +105,7 @@ impl BuyerProcess {
     /// Ignores errors: they mean that the process is dead, which its reader task reports.
     fn send(&self, message: ShopMessage) {
         if let Some(writer) = &self.writer {
-            let _ = writer.try_write(&json_lines::line(&message));
+            let _ = writer.try_write(&json_lines::encode(&message));
         }
     }
 
@@ -137,7 +137,7 @@ impl Drop for BuyerProcess {
 
 fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
-    let (input, output) = (os::null()?, os::null()?);
+    let (input, output) = (os::open_dev_null()?, os::open_dev_null()?);
     child_process::start(HIDDEN, setup, |command| {
         // The buyers exit with this process, even if it is killed.
         os::before_exec(command, mask, || {});

@@ -22,7 +22,7 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
     let BenchContext { args, store, ttl, .. } = context;
     // Without a name, every client would have its own in-memory store.
     let shared = if store.url() == "memory:" {
-        Store::at(format!("memory:{}", fresh_name("")))
+        Store::from_url(format!("memory:{}", fresh_name("")))
     } else {
         store.clone()
     };

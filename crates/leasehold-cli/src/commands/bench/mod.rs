@@ -21,25 +21,25 @@ mod workers;
 use crate::args::Bench;
 use crate::os::signals::{self, ReceivedSignal, Signals};
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::print_as;
 use crate::store::Store;
-use crate::store::client::on_runtime;
+use crate::store::client::block_on;
 use leasehold::HoldPolicy;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 /// Measures or verifies, and prints the results.
 pub fn bench(args: Bench) -> Result<Code, Fault> {
-    signals::block(&signals::FORWARDED).map_err(refused)?;
-    let store = Store::choose_any(&args.store.options())?;
+    signals::block(&signals::FORWARDED).map_err(os_fault)?;
+    let store = Store::choose_any(&args.store.to_options())?;
     if store.fallback().is_some() {
         return Err(Fault::usage("bench measures a single store: remove the fallback"));
     }
     let ttl = args.ttl.unwrap_or(if args.verify { verify::TTL } else { measure::TTL });
     HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
-    on_runtime(async {
-        let signals = Signals::open().map_err(refused)?;
+    block_on(async {
+        let signals = Signals::open().map_err(os_fault)?;
         let context = BenchContext { args: &args, store: &store, signals: &signals, ttl };
         let is_ok = if args.verify {
             let found = verify::verify(context).await?;
@@ -81,5 +81,5 @@ fn random() -> String {
 
 fn interrupted(signal: ReceivedSignal) -> Fault {
     let message = format!("ended by {}", signals::name(signal.signal));
-    Fault { code: Code::of_received(signal), message }
+    Fault { code: Code::from_received(signal), message }
 }

@@ -9,7 +9,7 @@ use super::sale::{Sale, SaleEnd};
 use super::{BenchContext, fresh_name, interrupted};
 use crate::args::{Protocol, SaleArgs};
 use crate::os;
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::view::millis;
 use crate::store::Store;
 use leasehold::url::Scheme;
@@ -75,7 +75,7 @@ async fn run(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleReport, Fa
     };
     tokio::select! {
         () = tidy_up(&lock, context.ttl, last_death) => {}
-        signal = context.signals.end() => return Err(interrupted(signal)),
+        signal = context.signals.next_terminating() => return Err(interrupted(signal)),
     }
     lock.close().await;
     answer
@@ -96,7 +96,7 @@ async fn sell(
     };
     let children = match BuyerProcesses::start(sale.processes, &setup) {
         Ok(children) => children,
-        Err(error) => return (Err(refused(error)), None),
+        Err(error) => return (Err(os_fault(error)), None),
     };
     let mut sold = Sale::new(children, sale, mode, ttl);
     let bar = bar(args, sale.stock, &mode.to_string());
@@ -107,7 +107,7 @@ async fn sell(
                 Ok(None) => bar.set_position(sold.sold()),
                 Err(fault) => break Err(fault),
             },
-            signal = signals.end() => break Err(interrupted(signal)),
+            signal = signals.next_terminating() => break Err(interrupted(signal)),
         }
     };
     bar.finish_and_clear();

@@ -6,7 +6,7 @@ use super::{BenchContext, interrupted};
 use crate::os;
 use crate::output::fault::Fault;
 use crate::output::{exit, view};
-use crate::store::client::{disconnect, on_runtime};
+use crate::store::client::{block_on, disconnect};
 use leasehold::Client;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +89,7 @@ pub async fn side_by_side<T: Send + 'static>(
             is_there?;
             answer
         };
-        workers.spawn_blocking(move || on_runtime(run()));
+        workers.spawn_blocking(move || block_on(run()));
     }
     let measuring = async {
         let _ = ready.acquire_many(count).await;
@@ -102,7 +102,7 @@ pub async fn side_by_side<T: Send + 'static>(
             Ok(Err(fault)) => fault,
             _ => Fault::new(exit::LOST, "a client stopped unexpectedly"),
         }),
-        signal = context.signals.end() => Err(interrupted(signal)),
+        signal = context.signals.next_terminating() => Err(interrupted(signal)),
     };
     phase.send_replace(Phase::Over);
     let elapsed = measured?;

@@ -18,12 +18,12 @@ mod views;
 mod watcher;
 
 use crate::args::Serve;
-use crate::os::service::end_signal;
+use crate::os::service::shutdown_signal;
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::print_message;
 use crate::store::Store;
-use crate::store::client::on_runtime;
+use crate::store::client::block_on;
 use access::Access;
 use axum::Router;
 use axum::extract::State;
@@ -49,8 +49,8 @@ const FAREWELL: Duration = Duration::from_secs(5);
 pub fn serve(args: Serve) -> Result<Code, Fault> {
     let access = Access::new(&args)?;
     check_address(&args.listen)?;
-    let store = Store::choose(&args.store.options())?;
-    on_runtime(run(args, access, store))
+    let store = Store::choose(&args.store.to_options())?;
+    block_on(run(args, access, store))
 }
 
 /// Rejects `9464` and `:9464`, which do not say which hosts may connect.
@@ -67,7 +67,7 @@ fn check_address(listen: &str) -> Result<(), Fault> {
 }
 
 async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
-    let ended = end_signal().map_err(refused)?;
+    let ended = shutdown_signal().map_err(os_fault)?;
     let wrong = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
     let listener = TcpListener::bind(&args.listen).await.map_err(wrong)?;
     let address = listener.local_addr().map_err(wrong)?;
@@ -91,7 +91,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
         axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(graceful);
     let mut code = exit::OK;
     let ending = async {
-        code = Code::of_service(ended.await);
+        code = Code::from_shutdown(ended.await);
         watcher.end();
         // In-flight requests may finish, but cannot delay the exit beyond the timeout.
         let _ = notify.send(());
@@ -106,7 +106,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
         done
     };
     let (done, ()) = join(answering, watcher.run(file)).await;
-    done.map_err(refused)?;
+    done.map_err(os_fault)?;
     watcher.monitor.disconnect().await;
     Ok(code)
 }

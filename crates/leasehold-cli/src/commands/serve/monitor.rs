@@ -4,7 +4,7 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::store::Store;
 use crate::store::client::disconnect;
-use crate::store::revoke::{Revoked, revoke};
+use crate::store::revoke::{RevokeOutcome, revoke};
 use leasehold::observers::Metrics;
 use leasehold::{Client, Error, ErrorKind, Inspection};
 use metrics::{Counter, Recorder, counter, describe_counter, with_local_recorder};
@@ -96,7 +96,7 @@ impl StoreMonitor {
     ///
     /// # Errors
     /// The error message, if the store is unreachable or rejects the request.
-    pub async fn revoke(&self, name: &str, now: bool) -> Result<Revoked, String> {
+    pub async fn revoke(&self, name: &str, now: bool) -> Result<RevokeOutcome, String> {
         self.client()?;
         // The shared client is read-only, so this needs another one.
         let revoking = async {
@@ -151,7 +151,7 @@ async fn connect(
     let mut pause = Duration::from_millis(100);
     loop {
         let builder = Client::builder().read_only(true).observer(adapter.clone());
-        let error = match store.connect_by(builder).await {
+        let error = match store.connect_with(builder).await {
             Ok(client) => {
                 *lock(&state) = Ok(client);
                 drop(first.map(|first| first.send(None)));

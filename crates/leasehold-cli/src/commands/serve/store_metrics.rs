@@ -3,7 +3,7 @@
 use super::monitor::StoreSnapshot;
 use super::records::Records;
 use crate::monitor::{ClaimEnd, EndCause, Ending, LockHistory, SeenClaim};
-use crate::output::metrics::{label, rendered as render, set_gauge};
+use crate::output::metrics::{label, render_metrics as render, set_gauge};
 use leasehold::{ClaimInfo, Inspection};
 use metrics::{Label, counter, describe_counter};
 use std::cmp::Reverse;

@@ -68,7 +68,7 @@ impl Cells {
         let (holders, waiters) = (&row.lock.holders, &row.lock.waiters);
         let holder = holders.first();
         let dash = || String::from("-");
-        let [name, who, held, left] = view::summary(&row.lock);
+        let [name, who, held, left] = view::summary_columns(&row.lock);
         let texts = [
             name,
             who,

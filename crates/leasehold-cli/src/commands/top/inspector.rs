@@ -2,7 +2,7 @@
 
 use super::Event;
 use crate::monitor::{Snapshot, look};
-use crate::os::runtime;
+use crate::os::new_runtime;
 use crate::output::fault::Fault;
 use crate::store::Store;
 use crate::store::client::disconnect;
@@ -48,7 +48,7 @@ impl Inspector {
     /// # Errors
     /// Errors of the operating system.
     pub fn start(setup: InspectorSetup) -> io::Result<Inspector> {
-        let runtime = runtime()?;
+        let runtime = new_runtime()?;
         let (orders, mode) = watch::channel(InspectorMode::Inspect);
         let (done, ended) = std::sync::mpsc::sync_channel(1);
         thread::Builder::new().name("leasehold-top-poll".into()).spawn(move || {

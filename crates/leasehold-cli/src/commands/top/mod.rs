@@ -10,7 +10,7 @@ use crate::args::Top;
 use crate::monitor::{Progress, Snapshot};
 use crate::os::signals::{self, ReceivedSignal};
 use crate::output::exit::{self, Code};
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::printable;
 use crate::store::Store;
 use inspector::{Inspector, InspectorSetup};
@@ -54,12 +54,12 @@ pub enum Event {
 /// Shows the locks until the user quits.
 pub fn top(args: Top) -> Result<Code, Fault> {
     needs_a_terminal()?;
-    let store = Store::choose(&args.store.options())?;
+    let store = Store::choose(&args.store.to_options())?;
     // Signals are blocked before any thread is started, so that they interrupt none.
-    signals::block(&signals::OF_SCREEN).map_err(refused)?;
+    signals::block(&signals::TERMINAL_RESET).map_err(os_fault)?;
     let begun = Instant::now();
     let (sender, events) = mpsc::channel();
-    read_signals(sender.clone()).map_err(refused)?;
+    read_signals(sender.clone()).map_err(os_fault)?;
     let context = ScreenContext {
         store: format!("{store:?}"),
         clock: String::new(),
@@ -67,7 +67,7 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
     let setup = InspectorSetup { store, every: args.every, begun, sender: sender.clone() };
-    let inspector = Inspector::start(setup).map_err(refused)?;
+    let inspector = Inspector::start(setup).map_err(os_fault)?;
     let mut app = App { model: Model::new(args.every), context, begun, inspector };
     let ended = app.run(&events, sender);
     app.inspector.end(GOODBYE);
@@ -106,7 +106,7 @@ impl App {
         {
             return end;
         }
-        let mut screen = Screen::enter().map_err(refused)?;
+        let mut screen = Screen::enter().map_err(os_fault)?;
         read_keys(sender);
         loop {
             self.draw(&mut screen).map_err(terminal_gone)?;
@@ -138,9 +138,9 @@ impl App {
             Event::Failed(requested, why) => self.model.fail(requested, why),
             Event::Refused(fault) => return Some(Err(fault)),
             Event::TerminalGone(error) => return Some(Err(terminal_gone(error))),
-            Event::Signal(received) if received.suspends() => return stop(screen, false),
-            Event::Signal(received) if received.resumes() => return resume(screen),
-            Event::Signal(received) => return Some(Ok(Code::of_received(received))),
+            Event::Signal(received) if received.is_suspend() => return stop(screen, false),
+            Event::Signal(received) if received.is_resume() => return resume(screen),
+            Event::Signal(received) => return Some(Ok(Code::from_received(received))),
             Event::Typed(event::Event::Key(key)) => match self.model.press(key) {
                 KeyEffect::Stay => {}
                 KeyEffect::Quit => return Some(Ok(exit::OK)),
@@ -160,7 +160,7 @@ fn stop(screen: Option<&mut Screen>, group: bool) -> Option<Result<Code, Fault>>
     if screen.is_some() {
         screen::restore();
     }
-    signals::stop(group);
+    signals::suspend(group);
     resume(screen)
 }
 
@@ -193,12 +193,12 @@ fn read_keys(sender: Sender<Event>) {
 
 /// Forwards signals as events, on a thread that runs until the process exits.
 fn read_signals(sender: Sender<Event>) -> io::Result<()> {
-    let next = signals::reader(&signals::OF_SCREEN)?;
+    let next = signals::blocking_reader(&signals::TERMINAL_RESET)?;
     thread::Builder::new().name("leasehold-top-signals".into()).spawn(move || {
         loop {
             let arrival = next();
             let _ = sender.send(Event::Signal(arrival));
-            if arrival.ends() {
+            if arrival.is_terminating() {
                 // A terminal that accepts no output would block the exit forever.
                 thread::sleep(STUCK + GOODBYE);
                 screen::restore_modes();

@@ -2,7 +2,7 @@
 
 use super::columns::{Cells, columns, count, short_rate};
 use super::model::{Model, Pane};
-use crate::args::COLUMNS;
+use crate::args::COLUMNS_HELP;
 use crate::output::stderr::printable;
 use crate::output::view;
 use leasehold::diagnose::text::humane;
@@ -50,7 +50,7 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
             let mut below = take_bottom(&mut rest, height);
             rows(buffer, rest, model, context);
             lock_title(buffer, take_top(&mut below, 1), &seen, context);
-            pane(buffer, below, &view::inspect(&seen), &mut model.scroll);
+            pane(buffer, below, &view::inspect_table(&seen), &mut model.scroll);
         }
     }
 }
@@ -273,7 +273,7 @@ fn help() -> String {
          Enter        inspect the selected lock: its holders, and its waiters in queue order\n\
          p            pause or resume polling the store\n\
          Ctrl-L       redraw the screen\n\
-         Ctrl-Z       suspend; resume with the shell's `fg`\n\n{COLUMNS}\n\n\
+         Ctrl-Z       suspend; resume with the shell's `fg`\n\n{COLUMNS_HELP}\n\n\
          round trip   the latency of one small request; poll: the time to list all locks\n"
     )
 }

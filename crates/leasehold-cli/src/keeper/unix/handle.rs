@@ -1,8 +1,8 @@
 //! The handle through which `leasehold` starts a keeper, talks to it, and cleans up if it dies.
 
 use super::signal_target::SignalTarget;
-use super::{HIDDEN, tree};
-use crate::keeper::messages::{KeeperEvent, KeeperOrder, KeeperSetup};
+use super::{SUBCOMMAND, tree};
+use crate::keeper::messages::{KeeperEvent, KeeperRequest, KeeperSetup};
 use crate::os::{self, child_process, json_lines};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 use std::collections::HashSet;
@@ -41,7 +41,7 @@ impl KeeperHandle {
         // If the keeper dies, the command's orphans become our children instead of those of init.
         os::adopt_orphans()?;
         let spared = tree::children_of(getpid());
-        let (process, stream) = child_process::start(HIDDEN, setup, |keeper| {
+        let (process, stream) = child_process::start(SUBCOMMAND, setup, |keeper| {
             let env = env.iter().map(|(key, value)| (key, value));
             keeper.args(&setup.more_claims).arg("--").args(command).envs(env).process_group(0);
         })?;
@@ -55,14 +55,14 @@ impl KeeperHandle {
     }
 
     /// Returns the names of the command's processes.
-    pub fn names(&self) -> Vec<String> {
-        tree::names_below(self.pid())
+    pub fn process_names(&self) -> Vec<String> {
+        tree::descendant_names(self.pid())
     }
 
     /// Sends a request. [`KeeperHandle::next_event`] sends whatever cannot be written at once. A
     /// new socket is not writable until the runtime has polled it.
-    pub fn send(&mut self, order: KeeperOrder) {
-        self.unsent.extend(json_lines::line(&order));
+    pub fn send(&mut self, request: KeeperRequest) {
+        self.unsent.extend(json_lines::encode(&request));
         self.flush();
     }
 
@@ -77,17 +77,17 @@ impl KeeperHandle {
 
     /// Returns the next event, or `None` if the keeper died. Flushes requests meanwhile. Cancel
     /// safe.
-    pub async fn event(&mut self) -> Option<KeeperEvent> {
+    pub async fn next_event(&mut self) -> Option<KeeperEvent> {
         loop {
-            if let Some(event) = json_lines::next(&mut self.received) {
+            if let Some(event) = json_lines::decode_next(&mut self.received) {
                 if let KeeperEvent::Started(group) = event {
                     self.target = SignalTarget::Group(group);
                 }
                 return Some(event);
             }
-            let writes =
+            let interest =
                 if self.unsent.is_empty() { Interest::READABLE } else { Interest::WRITABLE };
-            let ready = self.stream.ready(Interest::READABLE | writes).await.ok()?;
+            let ready = self.stream.ready(Interest::READABLE | interest).await.ok()?;
             if ready.is_writable() {
                 self.flush();
             }
@@ -102,7 +102,7 @@ impl KeeperHandle {
     }
 
     /// Waits for the keeper to exit after its last event.
-    pub fn finish(mut self) {
+    pub fn wait_for_exit(mut self) {
         let _ = self.process.wait();
     }
 
@@ -111,16 +111,16 @@ impl KeeperHandle {
         let _ = self.process.kill();
         let _ = self.process.wait();
         loop {
-            let round = tree::kill_all(getpid(), &self.spared);
+            let count = tree::kill_all(getpid(), &self.spared);
             self.target.signal(Signal::KILL);
             self.target.reap();
             for child in tree::children_of(getpid()).difference(&self.spared) {
                 let _ = waitpid(Some(*child), WaitOptions::NOHANG);
             }
             if (tree::children_of(getpid()).is_subset(&self.spared) && self.target.is_gone())
-                || (round.immune > 0 && round.reached == round.immune)
+                || (count.unkillable > 0 && count.signalled == count.unkillable)
             {
-                return round.immune;
+                return count.unkillable;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -135,8 +135,8 @@ mod tests {
 
     /// Neither a new socket that the runtime has not polled nor a full one is writable.
     #[tokio::test]
-    async fn no_order_is_dropped_if_the_socket_does_not_take_it_at_once() {
-        let (ours, its) = std::os::unix::net::UnixStream::pair().unwrap();
+    async fn requests_are_buffered_while_socket_is_not_writable() {
+        let (ours, peer) = std::os::unix::net::UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
         let mut keeper = KeeperHandle {
             process: Command::new("true").spawn().unwrap(),
@@ -146,18 +146,18 @@ mod tests {
             spared: HashSet::new(),
             target: SignalTarget::Nothing,
         };
-        let orders = 50_000;
+        let requests = 50_000;
 
-        (0..orders).for_each(|signal| keeper.send(KeeperOrder::Signal(signal)));
+        (0..requests).for_each(|signal| keeper.send(KeeperRequest::Signal(signal)));
         let reader = std::thread::spawn(move || {
-            let lines = BufReader::new(its).lines().map(|line| line.unwrap());
-            lines.take(orders as usize).collect::<Vec<String>>()
+            let lines = BufReader::new(peer).lines().map(|line| line.unwrap());
+            lines.take(requests as usize).collect::<Vec<String>>()
         });
 
-        assert_eq!(keeper.event().await, None, "the reader closes the socket when it is done");
-        let read = reader.join().unwrap();
-        assert_eq!(read.len(), orders as usize);
-        assert_eq!(read.last().unwrap(), &format!("{{\"Signal\":{}}}", orders - 1));
-        keeper.finish();
+        assert_eq!(keeper.next_event().await, None, "the reader closes the socket when it is done");
+        let received = reader.join().unwrap();
+        assert_eq!(received.len(), requests as usize);
+        assert_eq!(received.last().unwrap(), &format!("{{\"Signal\":{}}}", requests - 1));
+        keeper.wait_for_exit();
     }
 }

@@ -20,7 +20,7 @@ mod terminal;
 pub mod tree;
 
 use crate::keeper::abandoned;
-use crate::keeper::messages::{CommandEnd, HeldLock, KeeperEvent, KeeperOrder, KeeperSetup};
+use crate::keeper::messages::{CommandOutcome, HeldLock, KeeperEvent, KeeperRequest, KeeperSetup};
 use crate::keeper::rules::{TreeAction, TreeRules};
 use crate::os::signals::{self, SignalFile};
 use crate::os::{self, PollTimer, child_process, json_lines, now};
@@ -43,7 +43,7 @@ use std::time::Duration;
 use terminal::{Terminal, TerminalRole};
 
 /// The hidden subcommand that runs a keeper: `leasehold __keeper FD CLAIM… -- COMMAND ARG…`.
-pub const HIDDEN: &str = "__keeper";
+pub const SUBCOMMAND: &str = "__keeper";
 
 /// Runs as a keeper until no process of the command's tree is left.
 pub fn main(args: &[OsString]) -> ExitCode {
@@ -64,28 +64,28 @@ struct Keeper {
     terminal: Terminal,
     rules: TreeRules,
     /// The command, once it runs.
-    main: Pid,
+    child: Pid,
     /// The processes to signal in addition to the tree.
     target: SignalTarget,
     /// The niceness that the command starts with.
     niceness: i32,
-    main_ended: bool,
+    has_exited: bool,
     /// True if the command finished its job, so that `--min-hold` applies.
     is_done: bool,
-    stopped: bool,
-    killed: bool,
-    immune: usize,
-    is_marked: bool,
+    is_stopped: bool,
+    was_killed: bool,
+    unkillable: usize,
+    is_marked_lost: bool,
     received: Vec<u8>,
     holds: Vec<HeldLock>,
 }
 
 fn start(args: &[OsString]) -> io::Result<Keeper> {
-    let mut parts = args.splitn(2, |word| word == "--");
+    let mut parts = args.splitn(2, |arg| arg == "--");
     let (Some([fd, ..]), Some(command @ [_, ..])) = (parts.next(), parts.next()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
-    let mut socket = child_process::parent(fd)?;
+    let mut socket = child_process::parent_link(fd)?;
     let setup = read_setup(&mut socket)?;
     // Block all signals: one sent to the whole cgroup must not stop the keeper before the tree.
     signals::block_all()?;
@@ -102,16 +102,16 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         timer,
         terminal,
         rules,
-        main: getpid(),
+        child: getpid(),
         target: SignalTarget::Nothing,
         // On a busy machine, a keeper with normal priority could be late for the kill.
         niceness: os::raise_priority(None),
-        main_ended: false,
+        has_exited: false,
         is_done: false,
-        stopped: false,
-        killed: false,
-        immune: 0,
-        is_marked: false,
+        is_stopped: false,
+        was_killed: false,
+        unkillable: 0,
+        is_marked_lost: false,
         received: Vec::new(),
         holds: setup.holds.clone(),
     };
@@ -130,35 +130,37 @@ fn read_setup(socket: &mut UnixStream) -> io::Result<KeeperSetup> {
 
 impl Keeper {
     /// Starts the command, unless its lease is about to expire.
-    fn launch(&mut self, words: &[OsString], setup: &KeeperSetup, job: Option<Pid>) {
+    fn launch(&mut self, argv: &[OsString], setup: &KeeperSetup, job: Option<Pid>) {
         if self.rules.tick(now()).is_some() {
-            self.forget_main();
+            self.mark_exited();
             return;
         }
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
+        let mut command = Command::new(&argv[0]);
+        command.args(&argv[1..]);
         let group = job
             .filter(|_| self.terminal.role == TerminalRole::Shared)
             .map_or(0, |job| job.as_raw_nonzero().get());
         command.process_group(group);
-        let (tty, niceness) = (self.terminal.for_command(), self.niceness);
-        let addressed = service_manager::variables();
-        let mask = signals::set_of(setup.mask.iter().copied());
+        let (tty, niceness) = (self.terminal.foreground_fd(), self.niceness);
+        let pid_variables = service_manager::variables_naming_parent();
+        let mask = signals::to_sigset(setup.mask.iter().copied());
         // If the keeper is killed, the kernel kills the command, and `leasehold` kills the rest.
         os::before_exec(&mut command, mask, move || {
             os::restore_priority(niceness);
-            os::set_to_own_pid(&addressed);
-            if let (Some(tty), Some(group)) = (&tty, os::group()) {
+            os::set_to_own_pid(&pid_variables);
+            if let (Some(tty), Some(group)) = (&tty, os::own_group()) {
                 // The keeper blocks SIGTTOU, so a background process may do this.
                 let _ = tcsetpgrp(tty, group);
             }
         });
         match command.spawn() {
             Ok(child) => {
-                self.main = Pid::from_child(&child);
-                self.rules.limit_time(setup.max_runtime.map_or(Instant::FAR, |span| now() + span));
+                self.child = Pid::from_child(&child);
+                self.rules.set_timeout(
+                    setup.max_runtime.map_or(Instant::FAR, |duration| now() + duration),
+                );
                 let is_shared = self.terminal.role == TerminalRole::Shared;
-                self.target = SignalTarget::of(self.main);
+                self.target = SignalTarget::for_command(self.child);
                 if let SignalTarget::Group(group) = self.target {
                     self.send(KeeperEvent::Started(group));
                 }
@@ -167,38 +169,38 @@ impl Keeper {
                 }
             }
             Err(error) => {
-                self.terminal.take_back(getpid(), false);
+                self.terminal.reclaim(getpid(), false);
                 self.send(KeeperEvent::NotStarted(error.raw_os_error().unwrap_or(libc::ENOENT)));
-                self.forget_main();
+                self.mark_exited();
             }
         }
     }
 
-    fn forget_main(&mut self) {
-        self.main_ended = true;
-        self.rules.main_ended();
+    fn mark_exited(&mut self) {
+        self.has_exited = true;
+        self.rules.on_command_exit();
     }
 
     fn run(mut self) {
         let tree_is_empty = loop {
             let tree_is_empty = self.reap();
-            if self.rules.is_over(tree_is_empty) || self.only_immune_are_left() {
+            if self.rules.is_finished(tree_is_empty) || self.only_unkillable_remain() {
                 break tree_is_empty;
             }
-            self.sleep();
+            self.wait_for_event();
             self.receive();
             let action = self.rules.tick(now());
             // Set the mark before any process is signalled, since it may react with an inner run.
-            if self.rules.is_lease_over() && !self.is_marked {
+            if self.rules.is_lease_over() && !self.is_marked_lost {
                 tree::mark_as_lost();
-                self.is_marked = true;
+                self.is_marked_lost = true;
             }
             self.perform(action);
             if self.rules.is_killing() {
                 self.kill_round();
             }
         };
-        self.terminal.take_back(self.main, self.killed);
+        self.terminal.reclaim(self.child, self.was_killed);
         self.send(KeeperEvent::Gone(self.rules.was_lost()));
         // `leasehold` may have been killed while the last processes exited.
         self.receive();
@@ -208,20 +210,20 @@ impl Keeper {
     }
 
     /// Waits for a signal, a request or the timer; while killing, for 10 ms at most.
-    fn sleep(&self) {
-        let mut pause = self.timer.set(self.rules.wake());
+    fn wait_for_event(&self) {
+        let mut timeout = self.timer.set(self.rules.next_tick());
         // Group members that are not our children exit without a SIGCHLD, so poll for them.
-        if self.rules.is_killing() || (self.main_ended && self.target != SignalTarget::Nothing) {
-            pause = Some(Duration::from_millis(10));
+        if self.rules.is_killing() || (self.has_exited && self.target != SignalTarget::Nothing) {
+            timeout = Some(Duration::from_millis(10));
         }
-        let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
         let mut fds = vec![readable(self.signals.as_fd())];
-        fds.extend(self.timer.file().map(readable));
+        fds.extend(self.timer.fd().map(readable));
         // A closed connection is always readable.
         if !self.rules.is_hung_up() {
             fds.push(readable(self.socket.as_fd()));
         }
-        let _ = poll(&mut fds, pause.as_ref());
+        let _ = poll(&mut fds, timeout.as_ref());
         while self.signals.next().is_some() {}
     }
 
@@ -230,40 +232,40 @@ impl Keeper {
         let mut bytes = [0; 1024];
         while !self.rules.is_hung_up() {
             match self.socket.read(&mut bytes) {
-                Ok(0) => self.hang_up(),
+                Ok(0) => self.on_hangup(),
                 Ok(count) => self.received.extend_from_slice(&bytes[..count]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(_) => self.hang_up(),
+                Err(_) => self.on_hangup(),
             }
-            while let Some(order) = json_lines::next(&mut self.received) {
-                self.handle(order);
+            while let Some(request) = json_lines::decode_next(&mut self.received) {
+                self.handle(request);
             }
         }
     }
 
-    fn hang_up(&mut self) {
-        let action = self.rules.hung_up(now());
+    fn on_hangup(&mut self) {
+        let action = self.rules.on_hangup(now());
         self.perform(action);
     }
 
-    fn handle(&mut self, order: KeeperOrder) {
-        let action = match order {
-            KeeperOrder::Renewed(nanos) => {
-                self.rules.renewed(Instant::from_nanos(nanos));
+    fn handle(&mut self, request: KeeperRequest) {
+        let action = match request {
+            KeeperRequest::Renewed(nanos) => {
+                self.rules.on_renewed(Instant::from_nanos(nanos));
                 None
             }
-            KeeperOrder::Lost => self.rules.lost(now()),
-            KeeperOrder::Sweep => self.rules.sweep(now()),
-            KeeperOrder::Leave => {
-                self.rules.leave();
+            KeeperRequest::Lost => self.rules.on_lost(now()),
+            KeeperRequest::Sweep => self.rules.kill_leftovers(now()),
+            KeeperRequest::Leave => {
+                self.rules.detach();
                 None
             }
-            KeeperOrder::Signal(signal) => {
-                self.pass_on(signal);
+            KeeperRequest::Signal(signal) => {
+                self.forward_signal(signal);
                 None
             }
-            KeeperOrder::Continue => {
+            KeeperRequest::Continue => {
                 self.resume();
                 None
             }
@@ -273,15 +275,15 @@ impl Keeper {
 
     fn perform(&mut self, action: Option<TreeAction>) {
         match action {
-            Some(TreeAction::Term | TreeAction::TimeOut) => {
+            Some(TreeAction::Terminate | TreeAction::TimeOut) => {
                 if action == Some(TreeAction::TimeOut) {
                     self.send(KeeperEvent::TimedOut);
                 } else if self.rules.was_lost() {
                     self.send(KeeperEvent::Ending);
                 }
-                self.to_tree(Signal::TERM);
+                self.signal_tree(Signal::TERM);
                 // A stopped process handles SIGTERM only after it is continued.
-                self.to_tree(Signal::CONT);
+                self.signal_tree(Signal::CONT);
             }
             Some(TreeAction::Kill) => self.send(KeeperEvent::Killing),
             None => {}
@@ -289,51 +291,53 @@ impl Keeper {
     }
 
     fn kill_round(&mut self) {
-        self.killed = true;
-        let round = tree::kill_all(getpid(), &HashSet::new());
-        let refused = self.target.signal(Signal::KILL) && !self.main_ended;
-        let before = std::mem::replace(&mut self.immune, round.immune + usize::from(refused));
+        self.was_killed = true;
+        let count = tree::kill_all(getpid(), &HashSet::new());
+        let denied = self.target.signal(Signal::KILL) && !self.has_exited;
+        let previous =
+            std::mem::replace(&mut self.unkillable, count.unkillable + usize::from(denied));
         // While the lease is renewed, the keeper waits for these processes, however long they run.
-        if before == 0 && self.immune > 0 {
-            self.send(KeeperEvent::Immune(u32::try_from(self.immune).unwrap_or(u32::MAX)));
+        if previous == 0 && self.unkillable > 0 {
+            self.send(KeeperEvent::Immune(u32::try_from(self.unkillable).unwrap_or(u32::MAX)));
         }
     }
 
-    fn only_immune_are_left(&self) -> bool {
-        self.immune > 0 && self.rules.is_past_deadline(now())
+    fn only_unkillable_remain(&self) -> bool {
+        self.unkillable > 0 && self.rules.is_past_deadline(now())
     }
 
     /// Sends a terminating signal to the command's whole group, as a terminal would. Other signals
     /// go to the command only.
-    fn pass_on(&mut self, number: i32) {
+    fn forward_signal(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
-        let ends = matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT);
-        let sent = if self.main_ended || (ends && self.terminal.role == TerminalRole::Shared) {
-            self.to_tree(signal);
+        let terminates = matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT);
+        let sent = if self.has_exited || (terminates && self.terminal.role == TerminalRole::Shared)
+        {
+            self.signal_tree(signal);
             Ok(())
-        } else if ends || signal == Signal::TSTP {
-            kill_process_group(self.main, signal)
+        } else if terminates || signal == Signal::TSTP {
+            kill_process_group(self.child, signal)
         } else {
-            kill_process(self.main, signal)
+            kill_process(self.child, signal)
         };
         // This happens with `leasehold run NAME -- sudo COMMAND`, for example.
-        if ends && signal_target::is_refused(sent, self.main) {
+        if terminates && signal_target::is_denied(sent, self.child) {
             self.send(KeeperEvent::Immune(1));
         }
-        if ends && self.stopped {
-            self.to_tree(Signal::CONT);
+        if terminates && self.is_stopped {
+            self.signal_tree(Signal::CONT);
         }
     }
 
     fn resume(&mut self) {
-        self.stopped = false;
-        self.terminal.give(self.main);
-        if !self.main_ended && self.terminal.role != TerminalRole::Shared {
-            let _ = kill_process_group(self.main, Signal::CONT);
+        self.is_stopped = false;
+        self.terminal.give_foreground(self.child);
+        if !self.has_exited && self.terminal.role != TerminalRole::Shared {
+            let _ = kill_process_group(self.child, Signal::CONT);
         }
     }
 
-    fn to_tree(&self, signal: Signal) {
+    fn signal_tree(&self, signal: Signal) {
         tree::signal_all(getpid(), signal, &HashSet::new());
         self.target.signal(signal);
     }
@@ -342,8 +346,8 @@ impl Keeper {
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
-                Ok(Some((pid, status))) if pid == self.main && !self.main_ended => {
-                    self.main_changed(status)
+                Ok(Some((pid, status))) if pid == self.child && !self.has_exited => {
+                    self.on_command_status(status)
                 }
                 Ok(Some(_)) | Err(Errno::INTR) => {}
                 Ok(None) => return false,
@@ -354,37 +358,40 @@ impl Keeper {
         }
     }
 
-    fn main_changed(&mut self, status: WaitStatus) {
+    fn on_command_status(&mut self, status: WaitStatus) {
         if let Some(code) = status.exit_status() {
             // A command that exits after `leasehold` died was signalled, so it is not done.
             let with_failures = self.holds.iter().any(|hold| hold.with_failures);
             self.is_done = !self.rules.is_lease_over()
                 && !self.rules.is_timed_out()
-                && CommandEnd::Exited(code).is_done(with_failures);
-            self.forget_main();
+                && CommandOutcome::Exited(code).is_done(with_failures);
+            self.mark_exited();
             self.send(KeeperEvent::Exited(code));
         } else if let Some(signal) = status.terminating_signal() {
-            self.forget_main();
-            self.killed = true;
-            let in_front = self.terminal.is_at(self.main);
-            let borrowed = self.terminal.is_lent(self.main);
+            self.mark_exited();
+            self.was_killed = true;
+            let in_front = self.terminal.keys_reach(self.child);
+            let borrowed = self.terminal.is_lent(self.child);
             self.send(KeeperEvent::Killed { signal, in_front, borrowed });
-        } else if status.stopping_signal().is_some_and(|stop| self.terminal.lend(self.main, stop)) {
-            let _ = kill_process_group(self.main, Signal::CONT);
+        } else if status
+            .stopping_signal()
+            .is_some_and(|stop| self.terminal.lend_foreground(self.child, stop))
+        {
+            let _ = kill_process_group(self.child, Signal::CONT);
         } else if status.stopped()
             && self.rules.is_watching()
             && self.terminal.has_job_control()
             && self.terminal.role != TerminalRole::Shared
         {
-            self.stopped = true;
-            self.terminal.take_back(self.main, false);
+            self.is_stopped = true;
+            self.terminal.reclaim(self.child, false);
             self.send(KeeperEvent::Stopped);
         }
     }
 
     /// Never blocks: if `leasehold` does not read, that must not delay the kill.
     fn send(&mut self, event: KeeperEvent) {
-        let _ = self.socket.write(&json_lines::line(&event));
+        let _ = self.socket.write(&json_lines::encode(&event));
     }
 }
 

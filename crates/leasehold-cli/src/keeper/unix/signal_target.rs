@@ -18,14 +18,14 @@ pub enum SignalTarget {
 
 impl SignalTarget {
     /// Returns the target for a new command. Without a visible tree, it always leads a group.
-    pub fn of(command: Pid) -> SignalTarget {
+    pub fn for_command(command: Pid) -> SignalTarget {
         let group = SignalTarget::Group(command.as_raw_nonzero().get());
-        if tree::is_shown() { SignalTarget::Nothing } else { group }
+        if tree::is_visible() { SignalTarget::Nothing } else { group }
     }
 
     /// Signals the group. Returns true if permission is denied.
     pub fn signal(self, signal: Signal) -> bool {
-        self.group().is_some_and(|group| is_refused(kill_process_group(group, signal), group))
+        self.group().is_some_and(|group| is_denied(kill_process_group(group, signal), group))
     }
 
     /// Returns true if the group has no process left that this user can signal.
@@ -48,7 +48,7 @@ impl SignalTarget {
 
 /// Returns true if a signal to the group of `leader` failed because it belongs to another user.
 /// macOS returns the same error for a group of zombies, but not for a single zombie.
-pub fn is_refused(sent: Result<(), Errno>, leader: Pid) -> bool {
+pub fn is_denied(sent: Result<(), Errno>, leader: Pid) -> bool {
     sent == Err(Errno::PERM) && test_kill_process(leader) == Err(Errno::PERM)
 }
 
@@ -58,12 +58,12 @@ mod tests {
     use rustix::process::{WaitId, WaitIdOptions, waitid};
 
     #[test]
-    fn a_zombie_does_not_count_as_a_process_of_another_user() {
+    fn zombie_is_not_mistaken_for_other_users_process() {
         let mut child = std::process::Command::new("true").spawn().unwrap();
         let pid = Pid::from_child(&child);
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
 
-        assert!(!is_refused(Err(Errno::PERM), pid));
+        assert!(!is_denied(Err(Errno::PERM), pid));
         child.wait().unwrap();
     }
 }

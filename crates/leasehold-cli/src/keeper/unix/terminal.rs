@@ -13,7 +13,7 @@ use std::os::fd::OwnedFd;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TerminalRole {
     /// In a process group of its own, without the foreground.
-    Apart,
+    Background,
     /// In a process group of its own, which has the foreground while the job has it.
     Foreground,
     /// In the job's process group, which shares the terminal with the command.
@@ -29,7 +29,7 @@ pub struct Terminal {
     tty: Option<OwnedFd>,
     /// The job's process group; `None` if it is outside this pid namespace.
     job: Option<Pid>,
-    alone: bool,
+    is_sole_job: bool,
     modes: Option<Termios>,
     /// The command's relation to the terminal.
     pub role: TerminalRole,
@@ -37,68 +37,74 @@ pub struct Terminal {
 
 impl Terminal {
     /// Inspects the terminal of the process group `job`, which `leasehold` leads if `is_leader`.
-    pub fn inspect(job: Option<Pid>, leads: bool) -> Terminal {
+    pub fn inspect(job: Option<Pid>, is_leader: bool) -> Terminal {
         let tty =
             open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY, Mode::empty()).ok();
-        let in_front = tty.as_ref().is_some_and(|tty| is_front(tty, job));
+        let is_active = tty.as_ref().is_some_and(|tty| has_foreground(tty, job));
         // A script or a pipeline is signalled, stopped and continued as a whole, so its command
         // stays in its group.
-        let alone = leads && isatty(rustix::stdio::stdin()) && isatty(rustix::stdio::stdout());
-        let role = match (in_front, alone) {
+        let is_sole_job =
+            is_leader && isatty(rustix::stdio::stdin()) && isatty(rustix::stdio::stdout());
+        let role = match (is_active, is_sole_job) {
             (true, true) => TerminalRole::Foreground,
-            (true, false) if tree::is_shown() => TerminalRole::Shared,
+            (true, false) if tree::is_visible() => TerminalRole::Shared,
             (true, false) => TerminalRole::OnDemand,
-            (false, _) => TerminalRole::Apart,
+            (false, _) => TerminalRole::Background,
         };
-        let modes = tty.as_ref().filter(|_| in_front).and_then(|tty| tcgetattr(tty).ok());
-        Terminal { tty, job, alone, modes, role }
+        let modes = tty.as_ref().filter(|_| is_active).and_then(|tty| tcgetattr(tty).ok());
+        Terminal { tty, job, is_sole_job, modes, role }
     }
 
     /// Returns the descriptor by which a new command takes the foreground before it runs.
-    pub fn for_command(&self) -> Option<OwnedFd> {
+    pub fn foreground_fd(&self) -> Option<OwnedFd> {
         self.tty.as_ref().filter(|_| self.role == TerminalRole::Foreground)?.try_clone().ok()
     }
 
     /// Gives the foreground to `group` if the job has it.
-    pub fn give(&self, group: Pid) {
+    pub fn give_foreground(&self, group: Pid) {
         // The keeper blocks SIGTTOU, so a background process may do this.
-        if let Some(tty) = self.tty.as_ref().filter(|tty| self.alone && is_front(tty, self.job)) {
+        if let Some(tty) =
+            self.tty.as_ref().filter(|tty| self.is_sole_job && has_foreground(tty, self.job))
+        {
             let _ = tcsetpgrp(tty, group);
         }
     }
 
     /// Gives the foreground to a command that `signal` has stopped because it used the terminal.
     /// Returns true if the command can continue.
-    pub fn lend(&self, group: Pid, signal: i32) -> bool {
-        let is_due =
+    pub fn lend_foreground(&self, group: Pid, signal: i32) -> bool {
+        let needs_tty =
             self.role == TerminalRole::OnDemand && [libc::SIGTTIN, libc::SIGTTOU].contains(&signal);
-        let tty = self.tty.as_ref().filter(|tty| is_due && is_front(tty, self.job));
+        let tty = self.tty.as_ref().filter(|tty| needs_tty && has_foreground(tty, self.job));
         tty.is_some_and(|tty| tcsetpgrp(tty, group).is_ok())
     }
 
     /// True if the command has borrowed the foreground, so that the keys do not reach the job.
     pub fn is_lent(&self, group: Pid) -> bool {
         self.role == TerminalRole::OnDemand
-            && self.tty.as_ref().is_some_and(|tty| is_front(tty, Some(group)))
+            && self.tty.as_ref().is_some_and(|tty| has_foreground(tty, Some(group)))
     }
 
     /// True if the terminal's keys signal the command, through its own `group` or through the job.
-    pub fn is_at(&self, group: Pid) -> bool {
-        let by_job = matches!(self.role, TerminalRole::Shared | TerminalRole::OnDemand);
-        let is_at = |tty| is_front(tty, Some(group)) || (by_job && is_front(tty, self.job));
-        self.tty.as_ref().is_some_and(is_at)
+    pub fn keys_reach(&self, group: Pid) -> bool {
+        let via_job = matches!(self.role, TerminalRole::Shared | TerminalRole::OnDemand);
+        let reaches =
+            |tty| has_foreground(tty, Some(group)) || (via_job && has_foreground(tty, self.job));
+        self.tty.as_ref().is_some_and(reaches)
     }
 
     /// Reclaims the foreground from `group`. After a kill, also restores the terminal's modes.
-    pub fn take_back(&self, group: Pid, killed: bool) {
+    pub fn reclaim(&self, group: Pid, killed: bool) {
         let Some(tty) = &self.tty else { return };
-        let ours =
-            [Some(group), self.job, os::group()].into_iter().any(|group| is_front(tty, group));
-        if let Some(modes) = self.modes.as_ref().filter(|_| killed && ours) {
+        let is_ours = [Some(group), self.job, os::own_group()]
+            .into_iter()
+            .any(|group| has_foreground(tty, group));
+        if let Some(modes) = self.modes.as_ref().filter(|_| killed && is_ours) {
             let _ = tcsetattr(tty, OptionalActions::Now, modes);
         }
-        if let Some(job) =
-            self.job.filter(|_| self.role != TerminalRole::Shared && is_front(tty, Some(group)))
+        if let Some(job) = self
+            .job
+            .filter(|_| self.role != TerminalRole::Shared && has_foreground(tty, Some(group)))
         {
             let _ = tcsetpgrp(tty, job);
         }
@@ -110,6 +116,6 @@ impl Terminal {
     }
 }
 
-fn is_front(tty: &OwnedFd, group: Option<Pid>) -> bool {
-    tcgetpgrp(tty).is_ok_and(|front| Some(front) == group)
+fn has_foreground(tty: &OwnedFd, group: Option<Pid>) -> bool {
+    tcgetpgrp(tty).is_ok_and(|current| Some(current) == group)
 }

@@ -5,7 +5,7 @@
 //! manager started on request, and other users' processes. Without `/proc`, no process is found;
 //! then `signal_target` reaches some.
 
-use super::HIDDEN;
+use super::SUBCOMMAND;
 use crate::os;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, geteuid, getpid, kill_process};
@@ -16,45 +16,45 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 /// False without `/proc`, or if it belongs to another pid namespace and so has other pids.
-static IS_SHOWN: LazyLock<bool> = LazyLock::new(|| {
-    let own_number = fs::read_link("/proc/self").unwrap_or_default();
-    os::uses_linux() && own_number == Path::new(&getpid().to_string())
+static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
+    let own_pid = fs::read_link("/proc/self").unwrap_or_default();
+    os::uses_linux_calls() && own_pid == Path::new(&getpid().to_string())
 });
 
 /// Returns true if `/proc` shows the process tree.
-pub fn is_shown() -> bool {
-    *IS_SHOWN
+pub fn is_visible() -> bool {
+    *IS_VISIBLE
 }
 
 /// The result of a round of signals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SignalCount {
     /// How many processes got the signal.
-    pub reached: usize,
+    pub signalled: usize,
     /// How many belong to another user and cannot be signalled.
-    pub immune: usize,
+    pub unkillable: usize,
 }
 
 /// Sends `signal` once to each descendant of `root`, parents first, until a walk finds no new one.
 /// Skips `spared` children of `root`, and their descendants.
 pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCount {
-    let mut round = SignalCount::default();
+    let mut count = SignalCount::default();
     let mut seen = spared.clone();
     loop {
-        let before = seen.len();
+        let seen_before = seen.len();
         walk(root, &mut seen, spared, &mut |pid| match kill_process(pid, signal) {
             Ok(()) => {
-                round.reached += 1;
+                count.signalled += 1;
                 if signal == Signal::KILL {
                     // A killed process must be scheduled once more to exit, even on a busy machine.
                     os::raise_priority(Some(pid));
                 }
             }
-            Err(Errno::PERM) => round.immune += 1,
+            Err(Errno::PERM) => count.unkillable += 1,
             Err(_) => {}
         });
-        if seen.len() == before {
-            return round;
+        if seen.len() == seen_before {
+            return count;
         }
     }
 }
@@ -69,14 +69,14 @@ pub fn kill_all(root: Pid, spared: &HashSet<Pid>) -> SignalCount {
 }
 
 /// Returns the names of the descendants of `root`, except for zombies.
-pub fn names_below(root: Pid) -> Vec<String> {
+pub fn descendant_names(root: Pid) -> Vec<String> {
     let mut names = Vec::new();
     walk(root, &mut HashSet::new(), &HashSet::new(), &mut |pid| {
         let stat =
             fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
-        if let Some((before, after)) = stat.rsplit_once(')')
-            && let Some((_, name)) = before.split_once('(')
-            && !after.trim_start().starts_with(['Z', 'X'])
+        if let Some((head, tail)) = stat.rsplit_once(')')
+            && let Some((_, name)) = head.split_once('(')
+            && !tail.trim_start().starts_with(['Z', 'X'])
         {
             names.push(name.to_owned());
         }
@@ -108,9 +108,9 @@ pub fn waiting_ancestors() -> Vec<Pid> {
         let read = |name| fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
         let [command_line, stat] = ["cmdline", "stat"]
             .map(|name| String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned());
-        let mut words = command_line.split('\0');
-        let program = words.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-        let is_keeper = words.next() == Some(HIDDEN);
+        let mut read = command_line.split('\0');
+        let program = read.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let is_keeper = read.next() == Some(SUBCOMMAND);
         let is_asleep = stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('S'));
         let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
         is_run || (is_keeper || is_asleep && SHELLS.contains(&program)) && children(*pid).len() == 1
@@ -119,44 +119,45 @@ pub fn waiting_ancestors() -> Vec<Pid> {
 }
 
 /// Returns true while `keeper` is an ancestor of this process.
-pub fn is_above(keeper: Pid) -> bool {
+pub fn is_ancestor(keeper: Pid) -> bool {
     ancestors(getpid()).contains(&keeper)
 }
 
 /// Returns all current descendants of `root`.
-pub fn below(root: Pid) -> HashSet<Pid> {
+pub fn descendants(root: Pid) -> HashSet<Pid> {
     let mut found = HashSet::new();
     walk(root, &mut found, &HashSet::new(), &mut |_| {});
     found
 }
 
-const LOST: &str = "leasehold-lost";
+const LOST_PROCESS_NAME: &str = "leasehold-lost";
 
 /// Renames this keeper, so that inner runs see that its lease is lost.
 pub fn mark_as_lost() {
     // Without the mark, an inner run could join for the rest of the grace period.
-    os::rename(LOST);
+    os::set_process_name(LOST_PROCESS_NAME);
 }
 
 /// True if `pid` is a keeper for `claim` whose lease is not lost, and that shares our user and
 /// network namespace. In another network namespace, the same URL can name another store.
-pub fn keeps(pid: Pid, claim: &str) -> bool {
+pub fn is_keeper_of(pid: Pid, claim: &str) -> bool {
     let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
-    let words = |name: &str| fs::read(file(name)).unwrap_or_default();
+    let read = |name: &str| fs::read(file(name)).unwrap_or_default();
     let is_ours = fs::metadata(file("")).is_ok_and(|found| found.uid() == geteuid().as_raw());
     let variable = format!("LEASEHOLD_CLAIM={claim}");
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
-    let its_network = network(&pid.as_raw_nonzero().to_string());
+    let keeper_network = network(&pid.as_raw_nonzero().to_string());
     // `__keeper FD CLAIM…`: the claims of all its locks but the first.
-    let command_line = words("cmdline");
-    let mut own = command_line.split(|byte| *byte == 0).skip(1).take_while(|word| *word != b"--");
+    let command_line = read("cmdline");
+    let mut args =
+        command_line.split(|byte| *byte == 0).skip(1).take_while(|field| *field != b"--");
     is_ours
-        && its_network.is_some()
-        && its_network == network("self")
-        && words("comm") != format!("{LOST}\n").as_bytes()
-        && own.next() == Some(HIDDEN.as_bytes())
-        && (own.any(|word| word == claim.as_bytes())
-            || words("environ").split(|byte| *byte == 0).any(|word| word == variable.as_bytes()))
+        && keeper_network.is_some()
+        && keeper_network == network("self")
+        && read("comm") != format!("{LOST_PROCESS_NAME}\n").as_bytes()
+        && args.next() == Some(SUBCOMMAND.as_bytes())
+        && (args.any(|field| field == claim.as_bytes())
+            || read("environ").split(|byte| *byte == 0).any(|field| field == variable.as_bytes()))
 }
 
 /// Returns the current children of `root`.
@@ -165,8 +166,8 @@ pub fn children_of(root: Pid) -> HashSet<Pid> {
 }
 
 fn walk(root: Pid, seen: &mut HashSet<Pid>, spared: &HashSet<Pid>, visit: &mut impl FnMut(Pid)) {
-    let mut below = vec![root];
-    while let Some(parent) = below.pop() {
+    let mut stack = vec![root];
+    while let Some(parent) = stack.pop() {
         for child in children(parent) {
             if spared.contains(&child) {
                 continue;
@@ -174,13 +175,13 @@ fn walk(root: Pid, seen: &mut HashSet<Pid>, spared: &HashSet<Pid>, visit: &mut i
             if seen.insert(child) {
                 visit(child);
             }
-            below.push(child);
+            stack.push(child);
         }
     }
 }
 
 fn children(parent: Pid) -> Vec<Pid> {
-    if !is_shown() {
+    if !is_visible() {
         return Vec::new();
     }
     let Ok(tasks) = fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())) else {
@@ -189,11 +190,11 @@ fn children(parent: Pid) -> Vec<Pid> {
     let mut found = Vec::new();
     for task in tasks.flatten() {
         match fs::read_to_string(task.path().join("children")) {
-            Ok(text) => found.extend(text.split_whitespace().filter_map(pid)),
+            Ok(text) => found.extend(text.split_whitespace().filter_map(parse_pid)),
             // This happens on kernels without CONFIG_PROC_CHILDREN. A task that exited meanwhile
             // costs only one scan.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && task.path().exists() => {
-                return scan(parent);
+                return scan_children(parent);
             }
             Err(_) => {}
         }
@@ -202,28 +203,28 @@ fn children(parent: Pid) -> Vec<Pid> {
 }
 
 /// The slow fallback: reads the parent of every process on the host.
-fn scan(parent: Pid) -> Vec<Pid> {
+fn scan_children(parent: Pid) -> Vec<Pid> {
     let parents: HashMap<Pid, Pid> = fs::read_dir("/proc")
         .into_iter()
         .flatten()
         .flatten()
-        .filter_map(|entry| pid(entry.file_name().to_str()?))
+        .filter_map(|entry| parse_pid(entry.file_name().to_str()?))
         .filter_map(|child| Some((child, parent_of(child)?)))
         .collect();
-    parents.into_iter().filter(|(_, its)| *its == parent).map(|(child, _)| child).collect()
+    parents.into_iter().filter(|(_, ppid)| *ppid == parent).map(|(child, _)| child).collect()
 }
 
 /// `None` also if the parent is outside of this process's namespace.
 fn parent_of(child: Pid) -> Option<Pid> {
-    if !is_shown() {
+    if !is_visible() {
         return None;
     }
     let stat = fs::read_to_string(format!("/proc/{}/stat", child.as_raw_nonzero())).ok()?;
     // The name may contain any character, so count from the last parenthesis: state, then parent.
-    pid(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?)
+    parse_pid(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?)
 }
 
-fn pid(text: &str) -> Option<Pid> {
+fn parse_pid(text: &str) -> Option<Pid> {
     Pid::from_raw(text.parse().ok()?)
 }
 
@@ -242,14 +243,14 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_to_find_children_agree() {
+    fn children_file_and_proc_scan_agree() {
         let sleeper = Sleeper(Command::new("sleep").arg("60").spawn().unwrap());
-        let me = rustix::process::getpid();
+        let own_pid = rustix::process::getpid();
         let child = Pid::from_child(&sleeper.0);
-        assert!(children(me).contains(&child));
-        assert!(scan(me).contains(&child));
-        assert_eq!(parent_of(child), Some(me));
-        assert_eq!(ancestors(child).first(), Some(&me));
-        assert!(below(me).contains(&child) && !below(child).contains(&me));
+        assert!(children(own_pid).contains(&child));
+        assert!(scan_children(own_pid).contains(&child));
+        assert_eq!(parent_of(child), Some(own_pid));
+        assert_eq!(ancestors(child).first(), Some(&own_pid));
+        assert!(descendants(own_pid).contains(&child) && !descendants(child).contains(&own_pid));
     }
 }

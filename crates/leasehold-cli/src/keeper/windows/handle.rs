@@ -1,11 +1,11 @@
 //! The handle through which `leasehold` starts a keeper, talks to it, and cleans up if it dies.
 
-use super::tree::{self, KeeperSigns};
-use super::{HIDDEN, claims, read_messages};
-use crate::keeper::messages::{KeeperEvent, KeeperOrder, KeeperSetup};
+use super::tree::{self, KeeperMarkers};
+use super::{SUBCOMMAND, claims, read_messages};
+use crate::keeper::messages::{KeeperEvent, KeeperRequest, KeeperSetup};
 use crate::os::Pid;
 use crate::os::child_process::{self, ProcessLink};
-use crate::os::json_lines::line;
+use crate::os::json_lines::encode;
 use std::ffi::OsString;
 use std::io::{self, BufReader, Write};
 use std::process::Child;
@@ -18,8 +18,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 #[derive(Debug)]
 pub struct KeeperHandle {
     process: Child,
-    signs: KeeperSigns,
-    orders: Sender<KeeperOrder>,
+    markers: KeeperMarkers,
+    requests: Sender<KeeperRequest>,
     events: UnboundedReceiver<KeeperEvent>,
 }
 
@@ -34,20 +34,21 @@ impl KeeperHandle {
         env: &[(String, String)],
     ) -> io::Result<KeeperHandle> {
         let (process, ProcessLink { input, mut output }) =
-            child_process::spawn_apart(HIDDEN, |keeper| {
+            child_process::spawn_in_new_group(SUBCOMMAND, |keeper| {
                 keeper.arg("--").args(command).envs(env.iter().map(|(key, value)| (key, value)));
             })?;
-        let signs = KeeperSigns::create(process.id(), claims(setup, env))?;
-        signs.job.assign(&process)?;
+        let markers = KeeperMarkers::create(process.id(), claims(setup, env))?;
+        markers.job.assign(&process)?;
         // These pipes block, so each has a thread.
-        let ((orders, unsent), (sender, events)) = (channel(), unbounded_channel());
+        let ((requests, unsent), (sender, events)) = (channel(), unbounded_channel());
         Builder::new().spawn(move || {
             read_messages(BufReader::new(input), |event| _ = sender.send(event));
         })?;
         // The keeper starts nothing before its setup, so all its descendants are in the job.
-        let lines = [line(setup)].into_iter().chain(unsent.into_iter().map(|order| line(&order)));
+        let lines =
+            [encode(setup)].into_iter().chain(unsent.into_iter().map(|request| encode(&request)));
         Builder::new().spawn(move || { lines }.try_for_each(|line| output.write_all(&line)))?;
-        Ok(KeeperHandle { process, signs, orders, events })
+        Ok(KeeperHandle { process, markers, requests, events })
     }
 
     /// Returns the keeper's process id.
@@ -56,30 +57,30 @@ impl KeeperHandle {
     }
 
     /// Returns the names of the command's processes.
-    pub fn names(&self) -> Vec<String> {
-        tree::names_below(self.pid())
+    pub fn process_names(&self) -> Vec<String> {
+        tree::descendant_names(self.pid())
     }
 
     /// Sends a request. If the keeper is dead, [`KeeperHandle::next_event`] reports that.
-    pub fn send(&mut self, order: KeeperOrder) {
-        let _ = self.orders.send(order);
+    pub fn send(&mut self, request: KeeperRequest) {
+        let _ = self.requests.send(request);
     }
 
     /// Returns the next event, or `None` if the keeper died. Cancel safe.
-    pub async fn event(&mut self) -> Option<KeeperEvent> {
+    pub async fn next_event(&mut self) -> Option<KeeperEvent> {
         self.events.recv().await
     }
 
     /// Waits for the keeper to exit after its last event.
-    pub fn finish(mut self) {
+    pub fn wait_for_exit(mut self) {
         let _ = self.process.wait();
     }
 
     /// Kills all processes of a dead keeper. Returns how many cannot be killed: in a job, none.
     pub async fn clean_up(self) -> usize {
-        self.signs.mark_as_lost();
-        while !self.signs.job.is_empty() {
-            self.signs.job.terminate();
+        self.markers.mark_as_lost();
+        while !self.markers.job.is_empty() {
+            self.markers.job.terminate();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         0

@@ -14,12 +14,12 @@ pub mod handle;
 pub mod tree;
 
 use crate::keeper::abandoned;
-use crate::keeper::messages::{CommandEnd, KeeperEvent, KeeperOrder, KeeperSetup};
+use crate::keeper::messages::{CommandOutcome, KeeperEvent, KeeperRequest, KeeperSetup};
 use crate::keeper::rules::{TreeAction, TreeRules};
 use crate::os::child_process::{self, ProcessLink};
-use crate::os::command::command;
+use crate::os::command::build_command;
 use crate::os::job::JobObject;
-use crate::os::json_lines::line;
+use crate::os::json_lines::encode;
 use crate::os::{self, now, signals};
 use leasehold::Instant;
 use serde::de::DeserializeOwned;
@@ -29,17 +29,17 @@ use std::process::{Child, ExitCode};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Builder;
 use std::time::Duration;
-use tree::KeeperSigns;
+use tree::KeeperMarkers;
 use windows_sys::Win32::Foundation::{ERROR_BAD_ARGUMENTS, ERROR_FILE_NOT_FOUND};
 
 /// The hidden subcommand that runs a keeper: `leasehold __keeper PIPES -- COMMAND ARG…`.
-pub const HIDDEN: &str = "__keeper";
+pub const SUBCOMMAND: &str = "__keeper";
 
 /// Timers stop during suspend, so this bounds how late the keeper is after a resume.
-const SLICE: Duration = Duration::from_millis(250);
+const MAX_WAIT_TIME: Duration = Duration::from_millis(250);
 
 /// How often the keeper checks whether the job is empty, once the command has exited.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs as a keeper until no process of the command's tree is left.
 pub fn main(args: &[OsString]) -> ExitCode {
@@ -54,7 +54,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 enum KeeperInput {
-    Order(KeeperOrder),
+    Request(KeeperRequest),
     /// `leasehold` is dead.
     HungUp,
     Exited(i32),
@@ -69,39 +69,39 @@ struct Keeper {
     events: PipeWriter,
     /// Contains the command's processes. No other process has a handle to it.
     job: JobObject,
-    signs: KeeperSigns,
-    main_ended: bool,
+    markers: KeeperMarkers,
+    has_exited: bool,
     /// True if the command finished its job, so that `--min-hold` applies.
     is_done: bool,
 }
 
 fn start(args: &[OsString]) -> io::Result<Keeper> {
-    let [pipes, _dashes, words @ ..] = args else { return Err(ErrorKind::InvalidInput.into()) };
-    let words = Some(words).filter(|words| !words.is_empty()).ok_or(ErrorKind::InvalidInput)?;
+    let [pipes, _dashes, argv @ ..] = args else { return Err(ErrorKind::InvalidInput.into()) };
+    let argv = Some(argv).filter(|argv| !argv.is_empty()).ok_or(ErrorKind::InvalidInput)?;
     signals::block_all()?;
     signals::allow_ctrl_c();
-    let ProcessLink { input, output: events } = child_process::parent(pipes)?;
-    let (mut orders, mut first) = (BufReader::new(input), String::new());
-    orders.read_line(&mut first)?;
-    let setup: KeeperSetup = serde_json::from_str(&first)?;
+    let ProcessLink { input, output: events } = child_process::parent_link(pipes)?;
+    let (mut requests, mut setup_line) = (BufReader::new(input), String::new());
+    requests.read_line(&mut setup_line)?;
+    let setup: KeeperSetup = serde_json::from_str(&setup_line)?;
     let own_claim = std::env::var("LEASEHOLD_CLAIM").ok();
-    let signs = KeeperSigns::create(os::own_pid(), setup.more_claims.iter().chain(&own_claim))?;
+    let markers = KeeperMarkers::create(os::own_pid(), setup.more_claims.iter().chain(&own_claim))?;
     let job = JobObject::create(None)?;
     job.kill_on_close(true)?;
     let (sender, inputs) = channel();
-    let of_orders = sender.clone();
+    let forwarder = sender.clone();
     Builder::new().spawn(move || {
         os::raise_priority();
-        read_messages(orders, |order| _ = of_orders.send(KeeperInput::Order(order)));
-        let _ = of_orders.send(KeeperInput::HungUp);
+        read_messages(requests, |request| _ = forwarder.send(KeeperInput::Request(request)));
+        let _ = forwarder.send(KeeperInput::HungUp);
     })?;
     // On a busy machine, a keeper with normal priority could be late for the kill.
     os::raise_priority();
     let rules = TreeRules::new(setup.times, setup.kills, Instant::from_nanos(setup.deadline_ns));
-    let (main_ended, is_done) = (false, false);
+    let (has_exited, is_done) = (false, false);
     let mut keeper =
-        Keeper { setup, rules, inputs, sender, events, job, signs, main_ended, is_done };
-    keeper.launch(words)?;
+        Keeper { setup, rules, inputs, sender, events, job, markers, has_exited, is_done };
+    keeper.launch(argv)?;
     Ok(keeper)
 }
 
@@ -110,8 +110,9 @@ fn claims<'a>(
     setup: &'a KeeperSetup,
     env: &'a [(String, String)],
 ) -> impl Iterator<Item = &'a String> {
-    let own = env.iter().filter(|(name, _)| name == "LEASEHOLD_CLAIM").map(|(_, claim)| claim);
-    setup.more_claims.iter().chain(own)
+    let first_claim =
+        env.iter().filter(|(name, _)| name == "LEASEHOLD_CLAIM").map(|(_, claim)| claim);
+    setup.more_claims.iter().chain(first_claim)
 }
 
 /// Handles the messages of a pipe until it closes.
@@ -122,30 +123,31 @@ fn read_messages<T: DeserializeOwned>(pipe: impl BufRead, handle: impl FnMut(T))
 
 impl Keeper {
     /// Starts the command, unless its lease is about to expire.
-    fn launch(&mut self, words: &[OsString]) -> io::Result<()> {
+    fn launch(&mut self, argv: &[OsString]) -> io::Result<()> {
         if self.rules.tick(now()).is_some() {
-            self.forget_main();
+            self.mark_exited();
             return Ok(());
         }
-        match self.job.spawn(&mut command(words)) {
+        match self.job.spawn(&mut build_command(argv)) {
             Ok(child) => {
-                let limit = self.setup.max_runtime.map_or(Instant::FAR, |span| now() + span);
-                self.rules.limit_time(limit);
+                let limit =
+                    self.setup.max_runtime.map_or(Instant::FAR, |duration| now() + duration);
+                self.rules.set_timeout(limit);
                 self.send(KeeperEvent::Shared);
-                self.watch(child)?;
+                self.watch_exit(child)?;
             }
             Err(error) => {
                 // Some errors of `std` have no OS code, such as an invalid batch file argument.
                 let is_missing = error.kind() == ErrorKind::NotFound;
-                let like = if is_missing { ERROR_FILE_NOT_FOUND } else { ERROR_BAD_ARGUMENTS };
-                self.send(KeeperEvent::NotStarted(error.raw_os_error().unwrap_or(like as i32)));
-                self.forget_main();
+                let fallback = if is_missing { ERROR_FILE_NOT_FOUND } else { ERROR_BAD_ARGUMENTS };
+                self.send(KeeperEvent::NotStarted(error.raw_os_error().unwrap_or(fallback as i32)));
+                self.mark_exited();
             }
         }
         Ok(())
     }
 
-    fn watch(&self, mut command: Child) -> io::Result<()> {
+    fn watch_exit(&self, mut command: Child) -> io::Result<()> {
         let sender = self.sender.clone();
         let report = move || {
             let code = command.wait().ok().and_then(|status| status.code());
@@ -154,25 +156,25 @@ impl Keeper {
         Builder::new().spawn(report).map(drop)
     }
 
-    fn forget_main(&mut self) {
-        self.main_ended = true;
-        self.rules.main_ended();
+    fn mark_exited(&mut self) {
+        self.has_exited = true;
+        self.rules.on_command_exit();
     }
 
     fn run(mut self) {
         let tree_is_empty = loop {
-            let tree_is_empty = self.main_ended && self.job.is_empty();
-            if self.rules.is_over(tree_is_empty) {
+            let tree_is_empty = self.has_exited && self.job.is_empty();
+            if self.rules.is_finished(tree_is_empty) {
                 break tree_is_empty;
             }
-            let longest = if self.main_ended { LOOK } else { SLICE };
-            self.receive(self.rules.wake().since(now()).min(longest));
+            let max_wait = if self.has_exited { POLL_INTERVAL } else { MAX_WAIT_TIME };
+            self.receive(self.rules.next_tick().since(now()).min(max_wait));
             let action = self.rules.tick(now());
             self.perform(action);
         };
         // Remaining processes may continue, because of `--leave-tree` or `--on-lost warn`.
         let _ = self.job.kill_on_close(false);
-        self.signs.mark_as_lost();
+        self.markers.mark_as_lost();
         self.send(KeeperEvent::Gone(self.rules.was_lost()));
         // `leasehold` may have been killed while the last processes exited.
         self.receive(Duration::ZERO);
@@ -182,13 +184,13 @@ impl Keeper {
     }
 
     /// Waits up to `timeout` for an input, then handles all that have arrived.
-    fn receive(&mut self, mut pause: Duration) {
-        while let Ok(input) = self.inputs.recv_timeout(std::mem::take(&mut pause)) {
+    fn receive(&mut self, mut timeout: Duration) {
+        while let Ok(input) = self.inputs.recv_timeout(std::mem::take(&mut timeout)) {
             let action = match input {
-                KeeperInput::Order(order) => self.handle(order),
-                KeeperInput::HungUp => self.rules.hung_up(now()),
+                KeeperInput::Request(request) => self.handle(request),
+                KeeperInput::HungUp => self.rules.on_hangup(now()),
                 KeeperInput::Exited(code) => {
-                    self.main_exited(code);
+                    self.on_command_exit(code);
                     None
                 }
             };
@@ -196,14 +198,14 @@ impl Keeper {
         }
     }
 
-    fn handle(&mut self, order: KeeperOrder) -> Option<TreeAction> {
-        match order {
-            KeeperOrder::Lost => return self.rules.lost(now()),
-            KeeperOrder::Sweep => return self.rules.sweep(now()),
-            KeeperOrder::Renewed(nanos) => self.rules.renewed(Instant::from_nanos(nanos)),
-            KeeperOrder::Leave => self.rules.leave(),
-            KeeperOrder::Signal(_) => ask_tree_to_end(),
-            KeeperOrder::Continue => {}
+    fn handle(&mut self, request: KeeperRequest) -> Option<TreeAction> {
+        match request {
+            KeeperRequest::Lost => return self.rules.on_lost(now()),
+            KeeperRequest::Sweep => return self.rules.kill_leftovers(now()),
+            KeeperRequest::Renewed(nanos) => self.rules.on_renewed(Instant::from_nanos(nanos)),
+            KeeperRequest::Leave => self.rules.detach(),
+            KeeperRequest::Signal(_) => send_ctrl_break(),
+            KeeperRequest::Continue => {}
         }
         None
     }
@@ -211,16 +213,16 @@ impl Keeper {
     fn perform(&mut self, action: Option<TreeAction>) {
         // Set the mark before any process is signalled, since it may react with an inner run.
         if self.rules.is_lease_over() {
-            self.signs.mark_as_lost();
+            self.markers.mark_as_lost();
         }
         match action {
-            Some(TreeAction::Term | TreeAction::TimeOut) => {
+            Some(TreeAction::Terminate | TreeAction::TimeOut) => {
                 if action == Some(TreeAction::TimeOut) {
                     self.send(KeeperEvent::TimedOut);
                 } else if self.rules.was_lost() {
                     self.send(KeeperEvent::Ending);
                 }
-                ask_tree_to_end();
+                send_ctrl_break();
             }
             Some(TreeAction::Kill) => self.send(KeeperEvent::Killing),
             None => {}
@@ -230,23 +232,23 @@ impl Keeper {
         }
     }
 
-    fn main_exited(&mut self, code: i32) {
+    fn on_command_exit(&mut self, code: i32) {
         // A command that exits after `leasehold` died was signalled, so it is not done.
         let with_failures = self.setup.holds.iter().any(|hold| hold.with_failures);
         self.is_done = !self.rules.is_lease_over()
             && !self.rules.is_timed_out()
-            && CommandEnd::Exited(code).is_done(with_failures);
-        self.forget_main();
+            && CommandOutcome::Exited(code).is_done(with_failures);
+        self.mark_exited();
         self.send(KeeperEvent::Exited(code));
     }
 
     /// Never blocks: all events of a run together fit into the pipe.
     fn send(&mut self, event: KeeperEvent) {
-        let _ = self.events.write_all(&line(&event));
+        let _ = self.events.write_all(&encode(&event));
     }
 }
 
 /// Uses a thread, since an unresponsive console must not delay the kill.
-fn ask_tree_to_end() {
+fn send_ctrl_break() {
     let _ = Builder::new().spawn(signals::break_own_group);
 }

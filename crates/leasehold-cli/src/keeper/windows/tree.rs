@@ -1,73 +1,73 @@
 //! Finds keepers and their processes on Windows, by the names of their jobs and markers.
 
-use crate::os::job::{JobObject, Mark, processes};
+use crate::os::job::{JobObject, NamedMarker, processes};
 use crate::os::{Pid, own_pid};
 use std::collections::HashSet;
 use std::io;
 
 /// The named objects by which inner runs find a keeper. They exist while it or its run is alive.
 #[derive(Debug)]
-pub struct KeeperSigns {
+pub struct KeeperMarkers {
     /// Contains the keeper and all its descendants.
     pub job: JobObject,
-    marks: Vec<Mark>,
+    claims: Vec<NamedMarker>,
 }
 
-impl KeeperSigns {
+impl KeeperMarkers {
     /// Creates or opens the markers of a keeper with these claims.
     ///
     /// # Errors
     /// Errors of the operating system.
     pub fn create<'a>(keeper: Pid, claims: impl Iterator<Item = &'a String>) -> io::Result<Self> {
-        let marks = claims.map(|claim| Mark::create(&mark_name(keeper, claim)));
+        let markers = claims.map(|claim| NamedMarker::create(&marker_name(keeper, claim)));
         let job = JobObject::create(Some(&job_name(keeper)))?;
-        Ok(KeeperSigns { job, marks: marks.collect::<io::Result<_>>()? })
+        Ok(KeeperMarkers { job, claims: markers.collect::<io::Result<_>>()? })
     }
 
     /// Signals to inner runs that this keeper's lease is lost.
     pub fn mark_as_lost(&self) {
-        self.marks.iter().for_each(Mark::revoke);
+        self.claims.iter().for_each(NamedMarker::revoke);
     }
 }
 
 /// Returns the keepers whose jobs contain `pid`, the innermost first.
 pub fn ancestors(pid: Pid) -> Vec<Pid> {
-    let trees = processes().into_iter().map(|(keeper, _)| (below(keeper), keeper));
-    let mut above: Vec<_> = trees.filter(|(tree, _)| tree.contains(&pid)).collect();
-    above.sort_by_key(|(tree, _)| tree.len());
-    above.into_iter().map(|(_, keeper)| keeper).collect()
+    let trees = processes().into_iter().map(|(keeper, _)| (descendants(keeper), keeper));
+    let mut enclosing: Vec<_> = trees.filter(|(tree, _)| tree.contains(&pid)).collect();
+    enclosing.sort_by_key(|(tree, _)| tree.len());
+    enclosing.into_iter().map(|(_, keeper)| keeper).collect()
 }
 
 /// Returns the keepers whose only process is this one.
 pub fn waiting_ancestors() -> Vec<Pid> {
-    ancestors(own_pid()).into_iter().filter(|keeper| names_below(*keeper).len() == 1).collect()
+    ancestors(own_pid()).into_iter().filter(|keeper| descendant_names(*keeper).len() == 1).collect()
 }
 
 /// Returns true while `keeper` is alive and its job contains this process.
-pub fn is_above(keeper: Pid) -> bool {
-    let members = members(keeper);
+pub fn is_ancestor(keeper: Pid) -> bool {
+    let members = job_members(keeper);
     members.contains(&keeper) && members.contains(&own_pid())
 }
 
 /// Returns all current descendants of a keeper.
-pub fn below(keeper: Pid) -> HashSet<Pid> {
-    members(keeper).into_iter().filter(|pid| *pid != keeper).collect()
+pub fn descendants(keeper: Pid) -> HashSet<Pid> {
+    job_members(keeper).into_iter().filter(|pid| *pid != keeper).collect()
 }
 
 /// Returns the names of a keeper's descendants.
-pub fn names_below(keeper: Pid) -> Vec<String> {
-    let below = below(keeper);
-    let names = processes().into_iter().filter(|(pid, _)| below.contains(pid));
+pub fn descendant_names(keeper: Pid) -> Vec<String> {
+    let pids = descendants(keeper);
+    let names = processes().into_iter().filter(|(pid, _)| pids.contains(pid));
     // The system starts one for each console.
     names.map(|(_, name)| name).filter(|name| name != "conhost.exe").collect()
 }
 
 /// True if `pid` is a keeper for `claim` whose lease is not lost.
-pub fn keeps(pid: Pid, claim: &str) -> bool {
-    Mark::stands(&mark_name(pid, claim))
+pub fn is_keeper_of(pid: Pid, claim: &str) -> bool {
+    NamedMarker::is_valid(&marker_name(pid, claim))
 }
 
-fn members(keeper: Pid) -> Vec<Pid> {
+fn job_members(keeper: Pid) -> Vec<Pid> {
     JobObject::open(&job_name(keeper)).and_then(|job| job.members().ok()).unwrap_or_default()
 }
 
@@ -75,6 +75,6 @@ fn job_name(keeper: Pid) -> String {
     format!("leasehold-keeper-{keeper}")
 }
 
-fn mark_name(keeper: Pid, claim: &str) -> String {
+fn marker_name(keeper: Pid, claim: &str) -> String {
     format!("leasehold-keeper-{keeper}-{claim}")
 }

@@ -2,7 +2,7 @@
 
 use super::report::RunReport;
 use super::{RunPlan, held_lock};
-use crate::args::claim;
+use crate::args::parse_claim;
 use crate::keeper::messages::HeldLock;
 use crate::keeper::standby::Standby;
 use crate::lease::acquire::{LockClient, unless_signalled};
@@ -29,12 +29,12 @@ pub struct Acquisition<'a, 'c> {
 }
 
 /// Joins or acquires all locks of the run. After an error, `set` contains the locks to release.
-pub async fn take_all(
+pub async fn acquire_all(
     mut run: Acquisition<'_, '_>,
     set: &mut LeaseSet,
     report: &mut RunReport,
 ) -> Result<(), Fault> {
-    let (plan, begun) = (run.plan, now());
+    let (plan, started) = (run.plan, now());
     // The `--min-hold` cooldown applies only once the command has finished its job.
     report.leaves_open = plan.request.lock.min_hold.is_some();
     // Every client acquires locks in the order of their names, so clients cannot deadlock.
@@ -43,48 +43,48 @@ pub async fn take_all(
     let (mut standby, mut previous) = (None, None);
     for (name, position) in positions {
         if let Some(hold) = &previous {
-            cover(&mut standby, hold);
+            add_to_standby(&mut standby, hold);
         }
-        let taken = tokio::select! {
-            taken = take(&mut run, name, report) => taken,
-            (fault, why) = lost(set, name) => {
-                report.lost = Some(why);
+        let acquired = tokio::select! {
+            acquired = acquire_one(&mut run, name, report) => acquired,
+            (fault, reason) = wait_for_loss(set, name) => {
+                report.lost = Some(reason);
                 Err(fault)
             }
         };
-        report.waited = Some(now().since(begun));
-        let lease = taken?;
+        report.waited = Some(now().since(started));
+        let lease = acquired?;
         previous = held_lock(plan, run.client.store, &lease);
         set.insert(position, lease);
     }
-    note_grant(report, set);
+    record_grant(report, set);
     Ok(())
 }
 
 /// Joins the lease of an outer run, resumes a detached hold, or acquires the lock.
-async fn take(
+async fn acquire_one(
     Acquisition { plan, client, signals }: &mut Acquisition<'_, '_>,
     name: &str,
     report: &mut RunReport,
 ) -> Result<Lease, Fault> {
     let lock = &plan.request.lock;
-    let outer = outer_run(plan, name, client)?;
+    let outer = find_outer_run(plan, name, client)?;
     report.joined |= outer.is_some();
-    let (text, ttl) = match (&outer, &plan.claim) {
-        (Some(outer), _) if outer.held.kills => return Ok(joined(outer.clone())),
+    let (claim_text, ttl) = match (&outer, &plan.claim) {
+        (Some(outer), _) if outer.held.kills => return Ok(joined_lease(outer.clone())),
         // With `--on-lost warn`, the outer keeper terminates nothing, so watch the lease here.
         (Some(OuterRun { held, .. }), _) => (&held.claim, Some(Duration::from_millis(held.ttl_ms))),
-        (None, Some(text)) => (text, lock.ttl),
+        (None, Some(claim_text)) => (claim_text, lock.ttl),
         (None, None) => {
             let granted = client.acquire(name, signals).await;
             report.refused = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
-            let guard = granted.map_err(|fault| plan.request.waiting.as_asked(fault))?;
+            let guard = granted.map_err(|fault| plan.request.waiting.apply_busy_exit(fault))?;
             return Ok(Lease {
                 name: name.into(),
                 claim: guard.claim().to_string(),
                 token: guard.token().as_u64(),
                 ttl: lock.ttl(),
-                part: lock.share.part(),
+                partial_permits: lock.share.partial_permits(),
                 deadline: guard.deadline(),
                 source: LeaseSource::Own(guard),
             });
@@ -92,20 +92,21 @@ async fn take(
     };
     let resuming = async {
         let connected = client.connect(name).await?;
-        let resumption = Resumption { name, claim: claim(text)?, ttl, outer: outer.clone() };
+        let resumption =
+            Resumption { name, claim: parse_claim(claim_text)?, ttl, outer: outer.clone() };
         resumption.resume(&connected).await
     };
     unless_signalled(signals, resuming).await
 }
 
-fn outer_run(
+fn find_outer_run(
     plan: &RunPlan,
     name: &str,
     client: &LockClient<'_>,
 ) -> Result<Option<OuterRun>, Fault> {
     match (OuterRun::find(name, client.store), &plan.claim) {
         (outer, Some(claim)) => Ok(outer.filter(|outer| outer.held.claim == *claim)),
-        (Some(outer), None) if !outer.held.covers(plan.request.lock.share.part()) => {
+        (Some(outer), None) if !outer.held.covers(plan.request.lock.share.partial_permits()) => {
             Err(Fault::usage(format!(
                 "the outer `leasehold run` holds only part of {name}, so a wait for more would deadlock"
             )))
@@ -114,20 +115,20 @@ fn outer_run(
     }
 }
 
-fn joined(outer: OuterRun) -> Lease {
+fn joined_lease(outer: OuterRun) -> Lease {
     Lease {
         name: outer.held.name.clone(),
         claim: outer.held.claim.clone(),
         token: outer.held.token,
         ttl: Duration::from_millis(outer.held.ttl_ms),
-        part: outer.held.part(),
+        partial_permits: outer.held.partial_permits(),
         deadline: Instant::FAR,
         source: LeaseSource::Outer(outer),
     }
 }
 
 /// Makes sure that a lock is released if this process is killed during the wait for the next one.
-fn cover(standby: &mut Option<Standby>, hold: &HeldLock) {
+fn add_to_standby(standby: &mut Option<Standby>, hold: &HeldLock) {
     match standby {
         Some(standby) => standby.add(hold),
         // Without a standby, a killed run leaves the lock to expire.
@@ -136,7 +137,7 @@ fn cover(standby: &mut Option<Standby>, hold: &HeldLock) {
 }
 
 /// Records the time of the last grant, and the claim and token of the first name.
-fn note_grant(report: &mut RunReport, set: &LeaseSet) {
+fn record_grant(report: &mut RunReport, set: &LeaseSet) {
     report.granted_at = Some(timestamp());
     report.held_since = Some(now());
     report.waited_ms = report.waited.map(millis);
@@ -145,11 +146,11 @@ fn note_grant(report: &mut RunReport, set: &LeaseSet) {
 }
 
 /// Waits until a lock that is already held is lost. Returns the fault and the reason.
-async fn lost(set: &mut LeaseSet, next: &str) -> (Fault, String) {
+async fn wait_for_loss(set: &mut LeaseSet, next: &str) -> (Fault, String) {
     loop {
-        if let (name, LeaseChange::Lost(why)) = set.changed().await {
-            let message = format!("lost the lock {name} while waiting for {next}: {why}");
-            return (Fault { code: exit::LOST, message }, why);
+        if let (name, LeaseChange::Lost(reason)) = set.next_change().await {
+            let message = format!("lost the lock {name} while waiting for {next}: {reason}");
+            return (Fault { code: exit::LOST, message }, reason);
         }
     }
 }

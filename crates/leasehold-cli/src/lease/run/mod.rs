@@ -7,7 +7,7 @@ mod releases;
 mod report;
 mod running;
 
-pub use plan::{Leftovers, RunPlan, program};
+pub use plan::{Leftovers, RunPlan, program_name};
 
 use super::acquire::LockClient;
 use super::nested::{self, OuterLock};
@@ -15,18 +15,18 @@ use super::set::{Lease, LeaseSet, LeaseSource};
 use crate::args::options::Share;
 use crate::keeper::handle::KeeperHandle;
 use crate::keeper::messages::{HeldLock, KeeperSetup};
-use crate::keeper::rules::EndingTimes;
+use crate::keeper::rules::KillTimes;
 use crate::os::signals::{self, Signals};
 use crate::os::{self, Pid};
 use crate::output::exit::Code;
-use crate::output::fault::{Fault, refused};
+use crate::output::fault::{Fault, os_fault};
 use crate::output::file::write_file;
 use crate::output::stderr::print_message;
-use crate::output::stdout::json;
+use crate::output::stdout::to_json;
 use crate::output::view::millis;
 use crate::store::Store;
-use crate::store::client::on_runtime;
-use releases::{notices_of_end, post_notices, release_leases};
+use crate::store::client::block_on;
+use releases::{exit_notices, post_notices, release_leases};
 use report::RunReport;
 use running::{RunState, RunningCommand};
 use std::io;
@@ -34,8 +34,8 @@ use std::path::Path;
 
 /// Runs the command, and returns the exit code.
 pub fn run(plan: &RunPlan) -> Code {
-    let mut report = RunReport::begin(&plan.names);
-    let code = prepare(plan, &mut report).unwrap_or_else(|fault| {
+    let mut report = RunReport::new(&plan.names);
+    let code = try_run(plan, &mut report).unwrap_or_else(|fault| {
         if !(report.refused && plan.request.waiting.hides_busy(plan.store.quiet)) {
             print_message(&fault.message);
         }
@@ -47,35 +47,35 @@ pub fn run(plan: &RunPlan) -> Code {
     code
 }
 
-fn prepare(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
-    plan.check()?;
-    let mask = signals::block(&signals::FORWARDED).map_err(refused)?;
+fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
+    plan.validate()?;
+    let mask = signals::block(&signals::FORWARDED).map_err(os_fault)?;
     // While the command has the terminal, `stty tostop` would stop us for background output.
-    signals::block(&signals::BACKGROUND_OUTPUT).map_err(refused)?;
+    signals::block(&signals::BACKGROUND_OUTPUT).map_err(os_fault)?;
     let store = Store::choose(&plan.store)?;
-    on_runtime(async {
+    block_on(async {
         loop {
             let code = run_locked(plan, &store, mask.clone(), report).await?;
-            if !(plan.request.is_candidate && report.may_stand_again(code)) {
+            if !(plan.request.is_candidate && report.should_campaign_again(code)) {
                 return Ok(code);
             }
-            *report = RunReport::begin(&plan.names);
+            *report = RunReport::new(&plan.names);
         }
     })
 }
 
 /// Writes the report and the metrics. A failure does not change the exit code.
 fn write_files(plan: &RunPlan, report: &RunReport) {
-    let complain = |option: &str, file: &Path, written: io::Result<()>| {
+    let report_error = |option: &str, file: &Path, written: io::Result<()>| {
         if let Err(error) = written {
             print_message(format_args!("{option} {}: {error}", file.display()));
         }
     };
     if let Some(file) = &plan.report {
-        complain("--report", file, write_file(file, json(report).as_bytes(), None));
+        report_error("--report", file, write_file(file, to_json(report).as_bytes(), None));
     }
     if let Some(file) = &plan.metrics_file {
-        complain("--metrics-file", file, metrics::write(report, file));
+        report_error("--metrics-file", file, metrics::write(report, file));
     }
 }
 
@@ -85,20 +85,21 @@ async fn run_locked(
     mask: Vec<i32>,
     report: &mut RunReport,
 ) -> Result<Code, Fault> {
-    let signals = Signals::open().map_err(refused)?;
+    let signals = Signals::open().map_err(os_fault)?;
     let (mut client, mut leases) = (LockClient::new(&plan.request, store), LeaseSet::default());
     let acquisition = locks::Acquisition { plan, client: &mut client, signals: &signals };
-    let taken = locks::take_all(acquisition, &mut leases, report).await;
+    let acquired = locks::acquire_all(acquisition, &mut leases, report).await;
     let cooldown_end = os::now() + plan.request.lock.min_hold.unwrap_or_default();
-    let started = taken.and_then(|()| start_keeper(plan, store, mask, &leases).map_err(refused));
+    let started =
+        acquired.and_then(|()| start_keeper(plan, store, mask, &leases).map_err(os_fault));
     let keeper = match started {
         Ok(keeper) => keeper,
         Err(fault) => {
             tokio::select! {
-                is_answered = release_leases(leases, &client, report, cooldown_end) => if is_answered {
-                    client.give_up().await;
+                has_replied = release_leases(leases, &client, report, cooldown_end) => if has_replied {
+                    client.abort().await;
                 },
-                _ = signals.end() => {}
+                _ = signals.next_terminating() => {}
             }
             return Err(fault);
         }
@@ -109,13 +110,13 @@ async fn run_locked(
         signals: &signals,
         leases,
         report,
-        begun: os::now(),
+        started: os::now(),
         state: RunState::default(),
     };
     let code = running.wait(keeper).await;
     let RunningCommand { leases, .. } = running;
     let releasing = async {
-        let notices = notices_of_end(plan, &leases, report, code);
+        let notices = exit_notices(plan, &leases, report, code);
         if release_leases(leases, &client, report, cooldown_end).await {
             post_notices(&client, notices).await;
             client.disconnect().await;
@@ -125,7 +126,7 @@ async fn run_locked(
         // A signal that is already pending must not keep the release from starting.
         biased;
         () = releasing => Ok(code),
-        signal = signals.end() => {
+        signal = signals.next_terminating() => {
             report.told_to_end = true;
             print_message("the release was interrupted; the lock will expire");
             Ok(if signal.is_ctrl_c() { Code::CTRL_C } else { code })
@@ -144,16 +145,16 @@ fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
         Share::Permits(permits) => (permits.count, permits.capacity),
         Share::Mutex | Share::Writer => (1, 1),
     };
-    for held in set.iter() {
-        let (LeaseSource::Outer(outer) | LeaseSource::Resumed(_, Some(outer))) = &held.source
+    for lease in set.iter() {
+        let (LeaseSource::Outer(outer) | LeaseSource::Resumed(_, Some(outer))) = &lease.source
         else {
             continue;
         };
-        let admitted = outer.held.part().unwrap_or(capacity) / count;
+        let admitted = outer.held.partial_permits().unwrap_or(capacity) / count;
         if outer.parallel_runs(keeper) >= admitted.max(1) as usize {
             print_message(format_args!(
                 "warning: parallel runs share the hold on {} of the `leasehold run` around them, so it does not limit them: give the inner runs another lock name",
-                held.name
+                lease.name
             ));
         }
     }
@@ -168,9 +169,12 @@ fn start_keeper(
     let shortest_ttl = set.iter().map(|lease| lease.ttl).min().unwrap_or_default();
     let (job_group, leads) = os::shell_job();
     let setup = KeeperSetup {
-        deadline_ns: set.next_end().1.as_nanos(),
-        times: EndingTimes::of(shortest_ttl, plan.grace.unwrap_or(EndingTimes::DEFAULT_GRACE)),
-        kills: plan.kills,
+        deadline_ns: set.next_deadline().1.as_nanos(),
+        times: KillTimes::for_ttl(
+            shortest_ttl,
+            plan.grace.unwrap_or(KillTimes::DEFAULT_GRACE_PERIOD),
+        ),
+        kills: plan.kill_on_loss,
         max_runtime: plan.max_runtime,
         job_group,
         leads,
@@ -178,27 +182,27 @@ fn start_keeper(
         holds: set.iter().filter_map(|lease| held_lock(plan, store, lease)).collect(),
         more_claims: set.claims().split_off(1),
     };
-    KeeperHandle::start(&setup, &plan.command, &environment(plan, store, set))
+    KeeperHandle::start(&setup, &plan.command, &command_env(plan, store, set))
 }
 
-fn environment(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, String)> {
+fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, String)> {
     let entry = |lease: &Lease| OuterLock {
         name: lease.name.clone(),
-        store: nested::store_text(store, lease.part),
-        place: Some(store.place()),
+        store: nested::encode_store(store, lease.partial_permits),
+        place: Some(store.context_hash()),
         claim: lease.claim.clone(),
         token: lease.token,
         ttl_ms: millis(lease.ttl),
-        kills: plan.kills,
+        kills: plan.kill_on_loss,
     };
     let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
     let mut held = nested::outer_locks().to_vec();
     held.extend(set.iter().filter(is_new).map(entry));
     // With several names, the list must keep exactly one entry for each.
     if plan.names.len() == 1 && is_new(&set.first()) {
-        held.extend(entry(set.first()).literal(store));
+        held.extend(entry(set.first()).legacy_entry(store));
     }
-    let mut variables = nested::variables(&held);
+    let mut variables = nested::encode_variables(&held);
     variables.extend([
         ("LEASEHOLD_NAME".into(), set.first().name.clone()),
         ("LEASEHOLD_TOKEN".into(), set.first().token.to_string()),

@@ -1,7 +1,7 @@
 //! The plan of a run, which `run` and `elect` build from their arguments.
 
 use crate::args::options::{Share, StoreOptions};
-use crate::keeper::rules::EndingTimes;
+use crate::keeper::rules::KillTimes;
 use crate::lease::acquire::LockRequest;
 use crate::output::fault::Fault;
 use leasehold::ResourceName;
@@ -23,7 +23,7 @@ pub struct RunPlan {
     /// The command and its arguments.
     pub command: Vec<OsString>,
     /// True if the command is terminated before a lease expires.
-    pub kills: bool,
+    pub kill_on_loss: bool,
     /// The time between SIGTERM and SIGKILL.
     pub grace: Option<Duration>,
     /// How long the command may run.
@@ -51,7 +51,7 @@ pub enum Leftovers {
 
 impl RunPlan {
     /// Rejects the usage errors that can be detected before any request.
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn validate(&self) -> Result<(), Fault> {
         for name in &self.names {
             ResourceName::new(name).map_err(|error| Fault::usage(error.to_string()))?;
         }
@@ -66,12 +66,12 @@ impl RunPlan {
             return Err(Fault::usage("--report and --metrics-file must be different files"));
         }
         // A detached hold's TTL is not known yet. Its grace period is capped at a third later.
-        let most = EndingTimes::most_grace(self.request.lock.ttl());
+        let max_grace = KillTimes::max_grace(self.request.lock.ttl());
         if self.claim.is_none()
-            && let Some(grace) = self.grace.filter(|grace| *grace > most)
+            && let Some(grace) = self.grace.filter(|grace| *grace > max_grace)
         {
             return Err(Fault::usage(format!(
-                "--grace {grace:?} is more than a third of the TTL ({most:?}), so a healthy run would be terminated"
+                "--grace {grace:?} is more than a third of the TTL ({max_grace:?}), so a healthy run would be terminated"
             )));
         }
         Ok(())
@@ -79,13 +79,13 @@ impl RunPlan {
 }
 
 /// Returns the holder's program name: the command without its arguments, which may be secret.
-pub fn program(words: &[OsString]) -> String {
-    let command = words[0].to_string_lossy();
+pub fn program_name(argv: &[OsString]) -> String {
+    let command = argv[0].to_string_lossy();
     // A quoted `PASSWORD=x job` cannot be started, but others would see its name during the wait.
-    let is_end = |c: char| c.is_whitespace() || c == '=';
-    let command = match Path::new(&words[0]).exists() {
+    let is_separator = |c: char| c.is_whitespace() || c == '=';
+    let command = match Path::new(&argv[0]).exists() {
         true => &*command,
-        false => command.trim_start().split(is_end).next().unwrap_or_default(),
+        false => command.trim_start().split(is_separator).next().unwrap_or_default(),
     };
     let name = Path::new(command).file_name().unwrap_or(command.as_ref());
     name.to_string_lossy().into_owned()

@@ -2,17 +2,17 @@
 
 use super::plan::RunPlan;
 use super::report::RunReport;
-use crate::keeper::messages::CommandEnd;
+use crate::keeper::messages::CommandOutcome;
 use crate::lease::acquire::LockClient;
 use crate::lease::set::{Lease, LeaseSet, LeaseSource};
 use crate::os::now;
 use crate::os::signals::INTERRUPT;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
-use crate::output::released::{no_cooldown, sentence, word};
+use crate::output::released::{cooldown_warning, release_label, release_text};
 use crate::output::stderr::print_message;
 use crate::store::notices;
-use crate::store::outages::Outages;
+use crate::store::outages::OutageReporter;
 use futures_util::{StreamExt, stream};
 use leasehold::{
     ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Instant, Notice, Released,
@@ -23,12 +23,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// If the release times out, the lease expires.
-const FAREWELL: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// More concurrent releases would time out in the queue of a slow connection.
-const CONCURRENT: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 
 /// The usual cause of death of a command whose output is piped into `head`.
 const SIGPIPE: i32 = 13;
@@ -39,7 +39,7 @@ struct PendingCooldown(Option<String>);
 impl Drop for PendingCooldown {
     fn drop(&mut self) {
         if let Some(name) = &self.0 {
-            print_message(format_args!("warning: {}", no_cooldown(name)));
+            print_message(format_args!("warning: {}", cooldown_warning(name)));
         }
     }
 }
@@ -52,8 +52,8 @@ pub async fn release_leases(
     report: &mut RunReport,
     cooldown_end: Instant,
 ) -> bool {
-    report.not_held(now());
-    let before = &*report;
+    report.record_hold_end(now());
+    let state = &*report;
     let starts_cooldown = !report.leaves_open && report.lost.is_none() && now() < cooldown_end;
     let with_cooldown = |lease: Lease| {
         let is_pending = starts_cooldown && matches!(lease.source, LeaseSource::Own(_));
@@ -62,43 +62,38 @@ pub async fn release_leases(
     // Collected first, so that a lock whose release never starts warns too.
     let leases = Vec::from_iter(set.into_leases().map(with_cooldown));
     let releases =
-        stream::iter(leases).map(|(source, cooldown)| release(source, client, before, cooldown));
+        stream::iter(leases).map(|(source, cooldown)| release(source, client, state, cooldown));
     // After the first release without a reply, the remaining locks are left to expire.
-    let is_silent = Cell::new(false);
-    let answers = releases.buffered(CONCURRENT).inspect(|answer| is_silent.set(answer.is_none()));
-    let words: Vec<_> = answers.take_while(|_| ready(!is_silent.get())).collect().await;
-    let words = words.into_iter().flatten().chain(is_silent.get().then_some("failed"));
+    let timed_out = Cell::new(false);
+    let replies = releases.buffered(MAX_CONCURRENT).inspect(|reply| timed_out.set(reply.is_none()));
+    let labels: Vec<_> = replies.take_while(|_| ready(!timed_out.get())).collect().await;
+    let labels = labels.into_iter().flatten().chain(timed_out.get().then_some("failed"));
     // Report the last of the most significant results: failed or lost, then released, then kept.
-    report.release = words.max_by_key(|word| match *word {
+    report.release = labels.max_by_key(|label| match *label {
         "joined" | "kept" => 0,
         "released" => 1,
         _ => 2,
     });
-    !is_silent.get()
+    !timed_out.get()
 }
 
 /// Returns the notices for a run whose releases would look like ordinary ones to a monitor: it has
 /// lost locks, its command was killed or timed out, or it was a leader whose command failed.
-pub fn notices_of_end(
-    plan: &RunPlan,
-    set: &LeaseSet,
-    report: &RunReport,
-    code: Code,
-) -> Vec<Notice> {
-    let own = set.iter().filter_map(|lease| match &lease.source {
+pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Code) -> Vec<Notice> {
+    let guards = set.iter().filter_map(|lease| match &lease.source {
         LeaseSource::Own(guard) => Some(guard),
         _ => None,
     });
     if report.lost.is_some() {
         // The lost lock may be that of an outer run.
         let owns_all = set.iter().all(|lease| matches!(lease.source, LeaseSource::Own(_)));
-        return notices::of_loss(own.filter(|guard| owns_all || guard.remaining().is_zero()));
+        return notices::for_loss(guards.filter(|guard| owns_all || guard.remaining().is_zero()));
     }
     let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
     let was_killed = match report.command {
-        Some(CommandEnd::Killed(signal)) => signal != SIGPIPE,
+        Some(CommandOutcome::Killed(signal)) => signal != SIGPIPE,
         // A shell exits with 128 plus the signal that killed its command.
-        Some(end @ CommandEnd::Exited(code)) => {
+        Some(end @ CommandOutcome::Exited(code)) => {
             !end.is_done(true) && ![128 + SIGPIPE, 128 + INTERRUPT].contains(&code)
         }
         _ => false,
@@ -106,12 +101,12 @@ pub fn notices_of_end(
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.told_to_end;
     let has_crashed = has_crashed || report.timed_out;
-    own.filter(|_| has_crashed).map(|guard| Notice::Abandoned(guard.claim())).collect()
+    guards.filter(|_| has_crashed).map(|guard| Notice::Abandoned(guard.claim())).collect()
 }
 
 /// Posts the notices, unless the store is down.
 pub async fn post_notices(client: &LockClient<'_>, notices: Vec<Notice>) {
-    if let Some(connected) = client.connected()
+    if let Some(connected) = client.connected_client()
         && !notices.is_empty()
         && !client.outages.is_down()
     {
@@ -131,19 +126,20 @@ async fn release(
         LeaseSource::Resumed(guard, _) => {
             if report.lost.is_none() {
                 // The next step gets a full TTL. After a failure, it has the rest of this lease.
-                let _ = timeout(FAREWELL, guard.detach()).await;
+                let _ = timeout(RELEASE_TIMEOUT, guard.detach()).await;
             }
             return Some(if report.joined { "joined" } else { "kept" });
         }
         LeaseSource::Outer(_) => return Some("joined"),
     };
-    let (client, outages) = (client.connected()?, &client.outages);
+    let (client, outages) = (client.connected_client()?, &client.outages);
     // The library retries the release that starts a cooldown for as long as the lease lasts.
-    let limit = FAREWELL + if cooldown.0.is_some() { guard.remaining() } else { Duration::ZERO };
+    let limit =
+        RELEASE_TIMEOUT + if cooldown.0.is_some() { guard.remaining() } else { Duration::ZERO };
     let releasing = async {
         if report.leaves_open {
             // The guard's own release would start the cooldown. After this one, it has no effect.
-            release_open(client, &guard, outages).await
+            release_without_cooldown(client, &guard, outages).await
         } else {
             release_guard(client, guard, outages).await
         }
@@ -155,13 +151,13 @@ async fn release(
     match result {
         Ok(Ok(released)) => {
             if released != Released::Released && report.lost.is_none() {
-                print_message(sentence(&released));
+                print_message(release_text(&released));
             }
-            Some(word(&released))
+            Some(release_label(&released))
         }
         Ok(Err(error)) => {
-            let why = Fault::from(error).message;
-            print_message(format_args!("the lock will expire; its release failed: {why}"));
+            let reason = Fault::from(error).message;
+            print_message(format_args!("the lock will expire; its release failed: {reason}"));
             Some("failed")
         }
         Err(_) => {
@@ -176,38 +172,39 @@ async fn release(
 async fn release_guard(
     client: &Client,
     guard: Guard,
-    outages: &Outages,
+    outages: &OutageReporter,
 ) -> Result<Released, Error> {
     let (name, claim, deadline) = (guard.resource().clone(), guard.claim(), guard.deadline());
     match guard.release().await {
         Err(error) if is_outage(&error, outages) => {}
-        answer => return answer,
+        reply => return reply,
     }
-    let holds = |info: &ClaimInfo| info.claim == Some(claim) && info.state != ClaimState::Cooldown;
+    let is_holder =
+        |info: &ClaimInfo| info.claim == Some(claim) && info.state != ClaimState::Cooldown;
     loop {
-        if let Ok(seen) = client.inspect(&name).await
-            && !seen.holders.iter().any(holds)
+        if let Ok(inspection) = client.inspect(&name).await
+            && !inspection.holders.iter().any(is_holder)
         {
             return Ok(if now() < deadline { Released::Released } else { Released::Expired });
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn release_open(
+async fn release_without_cooldown(
     client: &Client,
     guard: &Guard,
-    outages: &Outages,
+    outages: &OutageReporter,
 ) -> Result<Released, Error> {
     let claimed = client.claimed(guard.resource(), guard.claim())?;
     claimed.release_abandoned_retrying(Duration::ZERO, |error| is_outage(error, outages)).await
 }
 
 /// Returns true for an error that a retry may overcome, and reports the outage.
-fn is_outage(error: &Error, outages: &Outages) -> bool {
+fn is_outage(error: &Error, outages: &OutageReporter) -> bool {
     let is_outage = error.kind() == ErrorKind::Unavailable;
     if is_outage {
-        outages.failed(error);
+        outages.on_failure(error);
     }
     is_outage
 }

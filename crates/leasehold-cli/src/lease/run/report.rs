@@ -1,6 +1,6 @@
 //! The report of one run, for `--report`.
 
-use crate::keeper::messages::CommandEnd;
+use crate::keeper::messages::CommandOutcome;
 use crate::output::exit::{self, Code};
 use crate::output::view::timestamp;
 use leasehold::Instant;
@@ -28,7 +28,7 @@ pub struct RunReport {
     /// Its token.
     pub token: Option<u64>,
     /// The outcome of the command.
-    pub command: Option<CommandEnd>,
+    pub command: Option<CommandOutcome>,
     /// The time when the last process of the command's tree exited.
     pub ended_at: Option<String>,
     /// The reason why the lock was lost.
@@ -65,19 +65,19 @@ pub struct RunReport {
 
 impl RunReport {
     /// Returns the report of a run that begins now.
-    pub fn begin(names: &[String]) -> RunReport {
+    pub fn new(names: &[String]) -> RunReport {
         let (name, names) = (names[0].clone(), names.to_vec());
         RunReport { name, names, asked_at: timestamp(), ..RunReport::default() }
     }
 
     /// True if the run exited with `code` because it lost its lock, not by its command or a signal.
-    pub fn may_stand_again(&self, code: Code) -> bool {
+    pub fn should_campaign_again(&self, code: Code) -> bool {
         let is_lost = self.lost.is_some() || self.command.is_none();
         code == exit::LOST && is_lost && !self.told_to_end
     }
 
     /// Records the length of the hold, unless it never started or is already recorded.
-    pub fn not_held(&mut self, now: Instant) {
+    pub fn record_hold_end(&mut self, now: Instant) {
         if let (Some(since), None) = (self.held_since, self.held) {
             self.held = Some(now.since(since));
         }

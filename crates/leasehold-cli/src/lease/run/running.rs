@@ -3,8 +3,8 @@
 use super::{Leftovers, RunPlan};
 use crate::args::hints;
 use crate::keeper::handle::KeeperHandle;
-use crate::keeper::messages::{CommandEnd, KeeperEvent, KeeperOrder};
-use crate::lease::nested::inner_runs_ended;
+use crate::keeper::messages::{CommandOutcome, KeeperEvent, KeeperRequest};
+use crate::lease::nested::wait_for_inner_runs;
 use crate::lease::run::report::RunReport;
 use crate::lease::set::{LeaseChange, LeaseSet};
 use crate::os;
@@ -29,7 +29,7 @@ pub struct RunningCommand<'a> {
     /// The report of the run.
     pub report: &'a mut RunReport,
     /// When the keeper was started.
-    pub begun: Instant,
+    pub started: Instant,
     /// The state of the run.
     pub state: RunState,
 }
@@ -38,16 +38,16 @@ pub struct RunningCommand<'a> {
 #[derive(Debug, Default)]
 pub struct RunState {
     /// True once the keeper terminates the tree because of the lease.
-    ending: bool,
+    is_terminating: bool,
     /// True if the command shares our process group.
-    shared: bool,
+    shares_group: bool,
     /// True if another process, not the terminal, sent a SIGINT.
     interrupted: bool,
     /// The exit code if Ctrl-C terminated the command.
-    by_ctrl_c: Option<Code>,
-    swept: bool,
+    ctrl_c_code: Option<Code>,
+    leftovers_handled: bool,
     /// The names of the leftover processes that were terminated.
-    left_running: Vec<String>,
+    leftovers: Vec<String>,
 }
 
 impl RunningCommand<'_> {
@@ -55,31 +55,31 @@ impl RunningCommand<'_> {
     pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
         let (pid, claims) = (keeper.pid(), self.leases.claims());
         loop {
-            let to_sweep = self.report.command.is_some()
-                && !self.state.swept
+            let needs_cleanup = self.report.command.is_some()
+                && !self.state.leftovers_handled
                 && !self.report.timed_out
                 && self.plan.leftovers != Leftovers::Await;
             tokio::select! {
                 // A Ctrl-C from before the command's start has not reached it. So signals must be
                 // handled before `KeeperEvent::Shared`, which turns their forwarding off.
                 biased;
-                arrival = self.signals.next() => self.pass_on(arrival, &mut keeper),
-                event = keeper.event() => match event {
+                received = self.signals.next() => self.forward_signal(received, &mut keeper),
+                event = keeper.next_event() => match event {
                     Some(KeeperEvent::Gone(lost)) => {
-                        keeper.finish();
-                        return self.tree_ended(lost);
+                        keeper.wait_for_exit();
+                        return self.on_tree_exit(lost);
                     }
                     Some(event) => self.handle(event, &mut keeper).await,
-                    None => return self.keeper_died(keeper).await,
+                    None => return self.on_keeper_death(keeper).await,
                 },
-                change = self.leases.changed() => self.lease_changed(change, &mut keeper),
-                () = inner_runs_ended(pid, &claims), if to_sweep => {
-                    self.state.swept = true;
+                change = self.leases.next_change() => self.on_lease_change(change, &mut keeper),
+                () = wait_for_inner_runs(pid, &claims), if needs_cleanup => {
+                    self.state.leftovers_handled = true;
                     if self.plan.leftovers == Leftovers::Leave {
-                        keeper.send(KeeperOrder::Leave);
+                        keeper.send(KeeperRequest::Leave);
                     } else {
-                        self.state.left_running = keeper.names();
-                        keeper.send(KeeperOrder::Sweep);
+                        self.state.leftovers = keeper.process_names();
+                        keeper.send(KeeperRequest::Sweep);
                     }
                 }
             }
@@ -90,66 +90,68 @@ impl RunningCommand<'_> {
         match event {
             KeeperEvent::Started(_) | KeeperEvent::Gone(_) => {}
             KeeperEvent::NotStarted(errno) => {
-                self.report.command = Some(CommandEnd::NotStarted(errno));
+                self.report.command = Some(CommandOutcome::NotStarted(errno));
                 let command = self.plan.command[0].to_string_lossy();
-                let advice = hints::to_start(&self.plan.command)
-                    .map_or(String::new(), |advice| format!("; {advice}"));
+                let hint = hints::spawn_hint(&self.plan.command)
+                    .map_or(String::new(), |hint| format!("; {hint}"));
                 let error = io::Error::from_raw_os_error(errno);
-                print_message(format_args!("{command}: {error}{advice}"));
+                print_message(format_args!("{command}: {error}{hint}"));
             }
-            KeeperEvent::Shared => self.state.shared = true,
+            KeeperEvent::Shared => self.state.shares_group = true,
             KeeperEvent::Stopped => {
-                signals::stop(true);
+                signals::suspend(true);
                 // We were continued, or were never stopped because no shell could continue us. The
                 // pause leaves time for the stop.
                 sleep(Duration::from_millis(100)).await;
-                keeper.send(KeeperOrder::Continue);
+                keeper.send(KeeperRequest::Continue);
             }
-            KeeperEvent::Exited(code) => self.report.command = Some(CommandEnd::Exited(code)),
+            KeeperEvent::Exited(code) => self.report.command = Some(CommandOutcome::Exited(code)),
             KeeperEvent::Killed { signal, in_front, borrowed } => {
                 let is_interrupt = signal == signals::INTERRUPT;
                 let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
-                self.state.by_ctrl_c =
+                self.state.ctrl_c_code =
                     (is_interrupt && in_front && !self.state.interrupted).then_some(code);
-                self.report.command = Some(CommandEnd::Killed(signal));
+                self.report.command = Some(CommandOutcome::Killed(signal));
             }
-            KeeperEvent::Ending => self.lease_ends(),
+            KeeperEvent::Ending => self.on_terminating(),
             KeeperEvent::TimedOut => {
                 let limit = humane(self.plan.max_runtime.unwrap_or_default());
-                let why = format!("--max-runtime {limit} is reached");
-                print_message(format_args!("{why}: terminating the command"));
-                (self.report.timed_out, self.report.error) = (true, Some(why));
+                let reason = format!("--max-runtime {limit} is reached");
+                print_message(format_args!("{reason}: terminating the command"));
+                (self.report.timed_out, self.report.error) = (true, Some(reason));
             }
             KeeperEvent::Killing => {
-                if self.state.ending || self.report.timed_out {
+                if self.state.is_terminating || self.report.timed_out {
                     print_message("killing the command's remaining processes");
                 }
             }
             KeeperEvent::Immune(count) => {
                 let is_held = self.report.lost.is_none();
-                let so = if is_held { "; the lock is held while they run" } else { "" };
+                let suffix = if is_held { "; the lock is held while they run" } else { "" };
                 print_message(format_args!(
-                    "{count} of the command's processes cannot be killed by this user{so}"
+                    "{count} of the command's processes cannot be killed by this user{suffix}"
                 ));
             }
         }
     }
 
-    fn lease_ends(&mut self) {
-        self.state.ending = true;
+    fn on_terminating(&mut self) {
+        self.state.is_terminating = true;
         if self.report.lost.is_some() {
             print_message("ending the command");
             return;
         }
-        let why = self.why_unrenewed();
-        let (name, end) = self.leases.next_end();
-        let left = humane(end.since(os::now()));
-        print_message(format_args!("the lock {name} expires in {left}: {why}; ending the command"));
-        self.report.lost = Some(why.into());
+        let reason = self.expiry_reason();
+        let (name, deadline) = self.leases.next_deadline();
+        let left = humane(deadline.since(os::now()));
+        print_message(format_args!(
+            "the lock {name} expires in {left}: {reason}; ending the command"
+        ));
+        self.report.lost = Some(reason.into());
     }
 
-    fn why_unrenewed(&self) -> &'static str {
-        let held = os::now().since(self.begun);
+    fn expiry_reason(&self) -> &'static str {
+        let held = os::now().since(self.started);
         let lock = &self.plan.request.lock;
         match lock.max_hold {
             _ if lock.renew == Renewal::Off => "the TTL is nearly over, and --no-renew is set",
@@ -158,76 +160,84 @@ impl RunningCommand<'_> {
         }
     }
 
-    fn lease_changed(&mut self, (name, change): (String, LeaseChange), keeper: &mut KeeperHandle) {
+    fn on_lease_change(
+        &mut self,
+        (name, change): (String, LeaseChange),
+        keeper: &mut KeeperHandle,
+    ) {
         match change {
-            LeaseChange::Until(_) => {
-                keeper.send(KeeperOrder::Renewed(self.leases.next_end().1.as_nanos()));
+            LeaseChange::Renewed(_) => {
+                keeper.send(KeeperRequest::Renewed(self.leases.next_deadline().1.as_nanos()));
             }
-            LeaseChange::Lost(why) => {
-                self.report.not_held(os::now());
-                keeper.send(KeeperOrder::Lost);
-                let ends =
-                    if self.plan.kills { "" } else { ", and the command continues without it" };
-                print_message(format_args!("lost the lock {name}: {why}{ends}"));
-                let is_only = self.plan.names.len() == 1;
-                self.report.lost = Some(if is_only { why } else { format!("{name}: {why}") });
+            LeaseChange::Lost(reason) => {
+                self.report.record_hold_end(os::now());
+                keeper.send(KeeperRequest::Lost);
+                let suffix = if self.plan.kill_on_loss {
+                    ""
+                } else {
+                    ", and the command continues without it"
+                };
+                print_message(format_args!("lost the lock {name}: {reason}{suffix}"));
+                let is_only_lock = self.plan.names.len() == 1;
+                self.report.lost =
+                    Some(if is_only_lock { reason } else { format!("{name}: {reason}") });
             }
         }
     }
 
-    fn pass_on(&mut self, arrival: ReceivedSignal, keeper: &mut KeeperHandle) {
-        self.report.told_to_end |= arrival.ends();
-        self.state.interrupted |= arrival.signal == signals::INTERRUPT && !arrival.from_terminal;
+    fn forward_signal(&mut self, received: ReceivedSignal, keeper: &mut KeeperHandle) {
+        self.report.told_to_end |= received.is_terminating();
+        self.state.interrupted |= received.signal == signals::INTERRUPT && !received.from_terminal;
         // In a shared group, the terminal has already signalled the command itself.
-        if !(self.state.shared && arrival.from_terminal) {
-            keeper.send(KeeperOrder::Signal(arrival.signal));
+        if !(self.state.shares_group && received.from_terminal) {
+            keeper.send(KeeperRequest::Signal(received.signal));
         }
-        if self.state.shared && arrival.suspends() {
-            signals::stop(false);
+        if self.state.shares_group && received.is_suspend() {
+            signals::suspend(false);
         }
     }
 
-    fn tree_ended(&mut self, lost: bool) -> Code {
+    fn on_tree_exit(&mut self, lost: bool) -> Code {
         self.report.ended_at = Some(timestamp());
         let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
         let is_done = !lost
             && !self.report.timed_out
-            && self.report.command.is_some_and(|end| end.is_done(with_failures));
+            && self.report.command.is_some_and(|outcome| outcome.is_done(with_failures));
         self.report.leaves_open &= !is_done;
-        if lost && self.report.command.is_none() && !self.state.ending {
+        if lost && self.report.command.is_none() && !self.state.is_terminating {
             print_message(format_args!(
                 "the lease of {} was too close to its expiry to start the command",
-                self.leases.next_end().0
+                self.leases.next_deadline().0
             ));
         }
-        if !self.state.left_running.is_empty() && !self.plan.store.quiet {
+        if !self.state.leftovers.is_empty() && !self.plan.store.quiet {
             // `elect` has no such option.
-            let advice = if self.plan.request.is_candidate {
+            let hint = if self.plan.request.is_candidate {
                 ""
             } else {
                 "; --leave-tree spares such processes"
             };
-            print_message(left_running_text(&self.state.left_running) + advice);
+            print_message(leftovers_text(&self.state.leftovers) + hint);
         }
         match self.report.command {
             _ if lost => exit::LOST,
             _ if self.report.timed_out => exit::TIMED_OUT,
-            Some(CommandEnd::Exited(code)) => Code::new(code),
-            Some(CommandEnd::Killed(signal)) => {
-                self.state.by_ctrl_c.unwrap_or(Code::of_signal(signal))
+            Some(CommandOutcome::Exited(code)) => Code::new(code),
+            Some(CommandOutcome::Killed(signal)) => {
+                self.state.ctrl_c_code.unwrap_or(Code::from_signal(signal))
             }
-            Some(CommandEnd::NotStarted(errno)) => Code::of_start(errno),
+            Some(CommandOutcome::NotStarted(errno)) => Code::from_spawn_error(errno),
             None => exit::LOST,
         }
     }
 
-    async fn keeper_died(&mut self, keeper: KeeperHandle) -> Code {
+    async fn on_keeper_death(&mut self, keeper: KeeperHandle) -> Code {
         print_message("the keeper was killed: killing the command");
         self.report.lost.get_or_insert_with(|| "the keeper was killed".into());
-        let immune = keeper.clean_up().await;
-        if immune > 0 {
+        let unkillable = keeper.clean_up().await;
+        if unkillable > 0 {
             print_message(format_args!(
-                "{immune} of the command's processes cannot be killed by this user"
+                "{unkillable} of the command's processes cannot be killed by this user"
             ));
         }
         self.report.ended_at = Some(timestamp());
@@ -235,10 +245,11 @@ impl RunningCommand<'_> {
     }
 }
 
-fn left_running_text(names: &[String]) -> String {
-    const MOST: usize = 5;
-    let shown = names.iter().take(MOST).map(|name| printable(name)).collect::<Vec<_>>().join(", ");
-    let more = if names.len() > MOST { ", …" } else { "" };
+fn leftovers_text(names: &[String]) -> String {
+    const MAX_NAMES: usize = 5;
+    let shown =
+        names.iter().take(MAX_NAMES).map(|name| printable(name)).collect::<Vec<_>>().join(", ");
+    let more = if names.len() > MAX_NAMES { ", …" } else { "" };
     let processes = if names.len() == 1 { "process" } else { "processes" };
     format!("terminated {} {processes} that the command left running: {shown}{more}", names.len())
 }

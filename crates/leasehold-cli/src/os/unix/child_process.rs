@@ -1,7 +1,7 @@
 //! Starts hidden subcommands of the CLI, connected by a socket that carries lines of JSON.
 
 use crate::os;
-use crate::os::json_lines::line;
+use crate::os::json_lines::encode;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::Serialize;
 use std::ffi::OsStr;
@@ -20,12 +20,12 @@ pub type ProcessLink = StdStream;
 ///
 /// # Errors
 /// Fails if the process or its socket cannot be created.
-pub fn start_apart(
+pub fn start_in_new_group(
     name: &str,
     setup: &impl Serialize,
-    complete: impl FnOnce(&mut Command),
+    configure: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, ProcessLink)> {
-    let (process, socket) = start(name, setup, |command| complete(command.process_group(0)))?;
+    let (process, socket) = start(name, setup, |command| configure(command.process_group(0)))?;
     let socket = socket.into_std()?;
     socket.set_nonblocking(false)?;
     Ok((process, socket))
@@ -38,18 +38,18 @@ pub fn start_apart(
 pub fn start(
     name: &str,
     setup: &impl Serialize,
-    complete: impl FnOnce(&mut Command),
+    configure: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, UnixStream)> {
     catch_child_exits()?;
-    let (mut ours, its) = StdStream::pair()?;
+    let (mut ours, child_end) = StdStream::pair()?;
     // No other process is spawned meanwhile that could inherit it. The child sets CLOEXEC again.
-    fcntl_setfd(&its, FdFlags::empty())?;
-    let mut command = Command::new(os::own_program());
-    command.arg0("leasehold").arg(name).arg(its.as_raw_fd().to_string());
-    complete(&mut command);
+    fcntl_setfd(&child_end, FdFlags::empty())?;
+    let mut command = Command::new(os::own_executable());
+    command.arg0("leasehold").arg(name).arg(child_end.as_raw_fd().to_string());
+    configure(&mut command);
     let process = command.spawn()?;
-    drop(its);
-    ours.write_all(&line(setup))?;
+    drop(child_end);
+    ours.write_all(&encode(setup))?;
     ours.set_nonblocking(true)?;
     Ok((process, UnixStream::from_std(ours)?))
 }
@@ -58,9 +58,9 @@ pub fn start(
 ///
 /// # Errors
 /// Fails if there is no such socket.
-pub fn parent(fd: &OsStr) -> io::Result<ProcessLink> {
+pub fn parent_link(fd: &OsStr) -> io::Result<ProcessLink> {
     let fd = fd.to_str().and_then(|fd| fd.parse().ok()).ok_or(ErrorKind::InvalidInput)?;
-    os::inherited(fd).map(StdStream::from)
+    os::take_inherited_fd(fd).map(StdStream::from)
 }
 
 /// Handles SIGCHLD. If it was inherited as ignored, the kernel would reap children silently.

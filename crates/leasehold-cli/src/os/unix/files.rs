@@ -7,21 +7,23 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// Opens a target that must not be replaced: our stdout or stderr, a pipe or a device; else `None`.
-pub fn stream(file: &Path) -> Option<io::Result<File>> {
+pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
     let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
-    let found = fs::metadata(file).ok()?;
+    let metadata = fs::metadata(file).ok()?;
     // Fail instead of blocking on a pipe without a reader.
     let open = || File::options().write(true).custom_flags(libc::O_NONBLOCK).open(file);
     // `/dev/stdout` may be a log file that holds the command's output.
-    output_to(&found).map(Ok).or_else(|| (!found.is_file()).then(open))
+    matching_output(&metadata).map(Ok).or_else(|| (!metadata.is_file()).then(open))
 }
 
 /// Returns our stdout or stderr if it is the file with this metadata.
-fn output_to(found: &Metadata) -> Option<File> {
+fn matching_output(metadata: &Metadata) -> Option<File> {
     let outputs = [rustix::stdio::stdout(), rustix::stdio::stderr()];
     let files = outputs.into_iter().filter_map(|output| output.try_clone_to_owned().ok());
     files.map(File::from).find(|output| {
-        output.metadata().is_ok_and(|own| (own.dev(), own.ino()) == (found.dev(), found.ino()))
+        output
+            .metadata()
+            .is_ok_and(|own| (own.dev(), own.ino()) == (metadata.dev(), metadata.ino()))
     })
 }
 
@@ -30,12 +32,12 @@ fn output_to(found: &Metadata) -> Option<File> {
 /// # Errors
 /// Errors of the operating system.
 pub fn create(file: &Path, mode: Option<u32>) -> io::Result<File> {
-    let new =
+    let created =
         File::options().write(true).create_new(true).mode(mode.unwrap_or(0o666)).open(file)?;
     if let Some(mode) = mode {
-        new.set_permissions(Permissions::from_mode(mode))?;
+        created.set_permissions(Permissions::from_mode(mode))?;
     }
-    Ok(new)
+    Ok(created)
 }
 
 /// Returns true if another process reads the standard output.

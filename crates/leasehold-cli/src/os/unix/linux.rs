@@ -32,25 +32,25 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn timer() -> io::Result<OwnedFd> {
+pub fn create_timer() -> io::Result<OwnedFd> {
     let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
     Ok(timerfd_create(TimerfdClockId::Boottime, flags)?)
 }
 
 /// Arms the timer for this instant; [`Instant::FAR`] disarms it.
 pub fn set_timer(timer: &OwnedFd, at: Instant) {
-    let spec = |nanos: u64| Timespec {
+    let timespec = |nanos: u64| Timespec {
         tv_sec: (nanos / 1_000_000_000) as i64,
         tv_nsec: (nanos % 1_000_000_000) as i64,
     };
     // Zero would disarm it.
-    let alarm = if at == Instant::FAR { spec(0) } else { spec(at.as_nanos().max(1)) };
-    let value = Itimerspec { it_interval: spec(0), it_value: alarm };
+    let alarm = if at == Instant::FAR { timespec(0) } else { timespec(at.as_nanos().max(1)) };
+    let value = Itimerspec { it_interval: timespec(0), it_value: alarm };
     let _ = timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &value);
 }
 
 /// Sets the name of this process.
-pub fn rename(name: &str) {
+pub fn set_process_name(name: &str) {
     let name = CString::new(name).expect("the name has no NUL byte");
     let _ = rustix::thread::set_name(&name);
 }

@@ -16,10 +16,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 /// True if a client passes a listening socket to its own agent. Otherwise it names one in `--socket`.
 pub const IS_INHERITED: bool = true;
 
-const OWN_USER: u32 = 0o600;
+const DEFAULT_MODE: u32 = 0o600;
 
 /// The connection of a client.
-pub type Accepted = ClientConnection<OwnedReadHalf, OwnedWriteHalf>;
+pub type AcceptedConnection = ClientConnection<OwnedReadHalf, OwnedWriteHalf>;
 
 /// The listener that accepts the clients of an agent.
 pub struct AgentListener {
@@ -36,9 +36,9 @@ impl AgentListener {
     pub fn inherited() -> io::Result<Option<AgentListener>> {
         let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         // A connected socket has a peer, and a pipe is not a socket.
-        let listens =
+        let is_listening =
             socket.peer_addr().is_err_and(|error| error.kind() == ErrorKind::NotConnected);
-        if !listens {
+        if !is_listening {
             return Ok(None);
         }
         let listener = StdListener::from(OwnedFd::from(socket));
@@ -55,17 +55,17 @@ impl AgentListener {
             return Err(io::Error::other("the file exists and is not a socket"));
         }
         // Rename the socket into place atomically, and only once its permissions are set.
-        let mut unfinished = path.as_os_str().to_owned();
-        unfinished.push(format!(".{}", std::process::id()));
-        let listener = UnixListener::bind(&unfinished)?;
-        let placed =
-            fs::set_permissions(&unfinished, Permissions::from_mode(mode.unwrap_or(OWN_USER)))
-                .and_then(|()| fs::metadata(&unfinished))
-                .and_then(|file| fs::rename(&unfinished, path).map(|()| file.ino()));
-        match placed {
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(format!(".{}", std::process::id()));
+        let listener = UnixListener::bind(&temp_path)?;
+        let renamed =
+            fs::set_permissions(&temp_path, Permissions::from_mode(mode.unwrap_or(DEFAULT_MODE)))
+                .and_then(|()| fs::metadata(&temp_path))
+                .and_then(|file| fs::rename(&temp_path, path).map(|()| file.ino()));
+        match renamed {
             Ok(inode) => Ok(AgentListener { listener, file: Some((path.into(), inode)) }),
             Err(error) => {
-                let _ = fs::remove_file(&unfinished);
+                let _ = fs::remove_file(&temp_path);
                 Err(error)
             }
         }
@@ -75,17 +75,17 @@ impl AgentListener {
     ///
     /// # Errors
     /// Errors of the operating system.
-    pub async fn accept(&mut self) -> io::Result<Accepted> {
+    pub async fn accept(&mut self) -> io::Result<AcceptedConnection> {
         let (stream, _) = self.listener.accept().await?;
         let (peer, user) = (stream.peer_cred()?, rustix::process::geteuid().as_raw());
         let (input, output) = stream.into_split();
         let process = ClientProcess { pid: peer.pid(), is_client: true };
-        let other_than = (peer.uid() != user && peer.uid() != 0).then_some(user);
-        Ok(ClientConnection { input, output, process, other_than })
+        let foreign_to_uid = (peer.uid() != user && peer.uid() != 0).then_some(user);
+        Ok(ClientConnection { input, output, process, foreign_to_uid })
     }
 
     /// Removes the socket and the directory that a client created for its private agent, if any.
-    pub fn remove_private(self) {
+    pub fn remove_private_dir(self) {
         let address = self.listener.local_addr().ok();
         let Some(path) = address.as_ref().and_then(|address| address.as_pathname()) else { return };
         let _ = fs::remove_file(path);
@@ -111,10 +111,15 @@ impl Drop for AgentListener {
 /// Errors of the operating system.
 #[allow(clippy::zombie_processes, reason = "this process exits at once, so init adopts the child")]
 pub fn detach() -> io::Result<bool> {
-    let words = std::env::args_os().skip(1).filter(|word| word != "--detach");
+    let args = std::env::args_os().skip(1).filter(|arg| arg != "--detach");
     // `current_exe` gives the agent its real name in process lists, but needs /proc.
-    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_program()));
-    command.args(words).stdin(Stdio::inherit()).stdout(os::null()?).stderr(os::null()?);
+    let mut command =
+        Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_executable()));
+    command
+        .args(args)
+        .stdin(Stdio::inherit())
+        .stdout(os::open_dev_null()?)
+        .stderr(os::open_dev_null()?);
     command.process_group(0).spawn()?;
     Ok(true)
 }
@@ -125,9 +130,9 @@ mod tests {
     use tokio::runtime::Builder;
 
     #[test]
-    fn an_agent_replaces_the_socket_of_an_earlier_one_and_no_other_file() {
+    fn bind_replaces_earlier_socket_but_no_other_file() {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("agent.sock");
 

@@ -41,10 +41,10 @@ const CLOCK: ClockId = ClockId::Monotonic;
 pub const TOO_MANY_FILES: i32 = libc::EMFILE;
 
 /// The size of a signal record: that of Linux's `signalfd_siginfo`.
-pub const SIGNAL_RECORD: usize = 128;
+pub const SIGNAL_INFO_LEN: usize = 128;
 
 /// True if the Linux-specific calls are used. Tests of a debug build can select the portable ones.
-pub fn uses_linux() -> bool {
+pub fn uses_linux_calls() -> bool {
     cfg!(target_os = "linux")
         && !(cfg!(debug_assertions) && std::env::var_os("LEASEHOLD_PORTABLE").is_some())
 }
@@ -56,21 +56,21 @@ pub fn now() -> Instant {
 }
 
 /// Returns the path of this executable.
-pub fn own_program() -> PathBuf {
+pub fn own_executable() -> PathBuf {
     // On Linux, this also works if the file was replaced meanwhile.
-    let running = PathBuf::from("/proc/self/exe");
-    if running.exists() {
-        return running;
+    let proc_exe = PathBuf::from("/proc/self/exe");
+    if proc_exe.exists() {
+        return proc_exe;
     }
-    let called = || std::env::args_os().next().unwrap_or_default().into();
-    std::env::current_exe().unwrap_or_else(|_| called())
+    let argv0 = || std::env::args_os().next().unwrap_or_default().into();
+    std::env::current_exe().unwrap_or_else(|_| argv0())
 }
 
 /// Opens `/dev/null`.
 ///
 /// # Errors
 /// The error names the device, since a minimal container may lack it.
-pub fn null() -> io::Result<File> {
+pub fn open_dev_null() -> io::Result<File> {
     let opened = File::options().read(true).write(true).open("/dev/null");
     opened.map_err(|error| io::Error::new(error.kind(), format!("/dev/null: {error}")))
 }
@@ -79,7 +79,7 @@ pub fn null() -> io::Result<File> {
 ///
 /// # Errors
 /// Fails if there is no such descriptor.
-pub fn inherited(fd: i32) -> io::Result<OwnedFd> {
+pub fn take_inherited_fd(fd: i32) -> io::Result<OwnedFd> {
     // SAFETY: the call only checks that the descriptor exists.
     if unsafe { libc::fcntl(fd, libc::F_GETFD) } < 0 {
         return Err(io::Error::last_os_error());
@@ -102,17 +102,17 @@ pub fn before_exec(
     prepare: impl Fn() + Send + Sync + 'static,
 ) {
     #[cfg(target_os = "linux")]
-    let uses_linux = uses_linux();
-    let work = move || {
+    let is_linux = uses_linux_calls();
+    let hook = move || {
         #[cfg(target_os = "linux")]
-        if uses_linux {
+        if is_linux {
             linux::die_with_parent();
         }
         prepare();
         Ok(mask.thread_set_mask()?)
     };
     // SAFETY: by this function's rule, `work` only makes system calls.
-    unsafe { command.pre_exec(work) };
+    unsafe { command.pre_exec(hook) };
 }
 
 /// Sets these variables to the id of this process, for the program that it executes next.
@@ -149,13 +149,13 @@ pub fn restore_priority(niceness: i32) {
 
 /// Returns this process's group; `None` if it is outside our pid namespace, as for the first
 /// process of a container. Safe between fork and exec.
-pub fn group() -> Option<Pid> {
+pub fn own_group() -> Option<Pid> {
     Pid::from_raw(nix::unistd::getpgrp().as_raw())
 }
 
 /// Returns the shell's process group for this job, and whether this process leads it.
 pub fn shell_job() -> (i32, bool) {
-    (group().map_or(0, |group| group.as_raw_nonzero().get()), group() == Some(own_pid()))
+    (own_group().map_or(0, |group| group.as_raw_nonzero().get()), own_group() == Some(own_pid()))
 }
 
 /// Makes this process a subreaper, which adopts orphaned descendants, where that is supported.
@@ -165,33 +165,33 @@ pub fn shell_job() -> (i32, bool) {
 pub fn adopt_orphans() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid())).map_err(|error| {
-        let why = "without it the command could outlive the lock, and some emulators lack it";
-        io::Error::other(format!("PR_SET_CHILD_SUBREAPER: {error}; {why}"))
+        let reason = "without it the command could outlive the lock, and some emulators lack it";
+        io::Error::other(format!("PR_SET_CHILD_SUBREAPER: {error}; {reason}"))
     })?;
     Ok(())
 }
 
 /// Returns true if this process ignores a signal.
-pub fn ignores(signal: i32) -> bool {
+pub fn is_ignored(signal: i32) -> bool {
     // SAFETY: the fields are integers and a signal set, for which zero is valid.
     let mut action: libc::sigaction = unsafe { MaybeUninit::zeroed().assume_init() };
     // SAFETY: the structure is valid for writes. Without a new action, the call changes nothing.
-    let asked = unsafe { libc::sigaction(signal, std::ptr::null(), &mut action) };
-    asked == 0 && action.sa_sigaction == libc::SIG_IGN
+    let result = unsafe { libc::sigaction(signal, std::ptr::null(), &mut action) };
+    result == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 
 /// Runs `work` with the signal's default action installed, unless the signal is ignored.
-pub fn with_default_effect(signal: Signal, work: impl FnOnce()) {
-    if ignores(signal as i32) {
+pub fn with_default_action(signal: Signal, work: impl FnOnce()) {
+    if is_ignored(signal as i32) {
         return work();
     }
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
     // SAFETY: the default action runs no handler.
-    let before = unsafe { sigaction(signal, &default) };
+    let previous = unsafe { sigaction(signal, &default) };
     work();
-    if let Ok(before) = before {
+    if let Ok(previous) = previous {
         // SAFETY: this restores the previous action.
-        let _ = unsafe { sigaction(signal, &before) };
+        let _ = unsafe { sigaction(signal, &previous) };
     }
 }
 
@@ -202,7 +202,7 @@ pub fn with_default_effect(signal: Signal, work: impl FnOnce()) {
 /// Errors of the operating system.
 pub fn signal_file(signals: &SigSet) -> io::Result<File> {
     #[cfg(target_os = "linux")]
-    if uses_linux() {
+    if uses_linux_calls() {
         return linux::signal_file(signals);
     }
     portable::signal_file(signals)
@@ -211,7 +211,7 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
 /// Returns true if a key of the terminal sent this signal. `code` is the third field of its record.
 pub fn is_from_terminal(signal: i32, code: i32) -> bool {
     #[cfg(target_os = "linux")]
-    if uses_linux() {
+    if uses_linux_calls() {
         return code == libc::SI_KERNEL;
     }
     let _ = code;
@@ -227,7 +227,7 @@ pub struct PollTimer {
 
 impl PollTimer {
     /// Without a timer, this bounds how late a `poll` returns after a suspend.
-    const SLICE: Duration = Duration::from_millis(250);
+    const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(250);
 
     /// Creates a disarmed timer.
     ///
@@ -235,8 +235,8 @@ impl PollTimer {
     /// Errors of the operating system.
     pub fn new() -> io::Result<PollTimer> {
         #[cfg(target_os = "linux")]
-        if uses_linux() {
-            return Ok(PollTimer { file: Some(linux::timer()?) });
+        if uses_linux_calls() {
+            return Ok(PollTimer { file: Some(linux::create_timer()?) });
         }
         Ok(PollTimer { file: None })
     }
@@ -248,19 +248,19 @@ impl PollTimer {
             linux::set_timer(file, at);
             return None;
         }
-        (at != Instant::FAR).then(|| at.since(now()).min(PollTimer::SLICE))
+        (at != Instant::FAR).then(|| at.since(now()).min(PollTimer::MAX_POLL_TIMEOUT))
     }
 
     /// Returns the descriptor to poll.
-    pub fn file(&self) -> Option<BorrowedFd<'_>> {
+    pub fn fd(&self) -> Option<BorrowedFd<'_>> {
         self.file.as_ref().map(AsFd::as_fd)
     }
 }
 
 /// Sets the name of this process in process lists, where that is supported.
-pub fn rename(name: &str) {
+pub fn set_process_name(name: &str) {
     #[cfg(target_os = "linux")]
-    linux::rename(name);
+    linux::set_process_name(name);
     #[cfg(not(target_os = "linux"))]
     let _ = name;
 }

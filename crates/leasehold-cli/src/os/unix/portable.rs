@@ -1,6 +1,6 @@
 //! POSIX equivalents of the Linux-specific calls, for macOS and for tests on Linux.
 
-use super::SIGNAL_RECORD;
+use super::SIGNAL_INFO_LEN;
 use nix::errno::Errno;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, sigaction};
 use rustix::fs::{Mode, OFlags, open};
@@ -12,28 +12,28 @@ use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 
 /// The signal handler's self-pipe. Both ends stay open until the process exits.
-static SIGNALS: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
+static SIGNAL_PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
 
 /// Opens a pipe to which a handler writes these signals, and those of earlier calls.
 ///
 /// # Errors
 /// Errors of the operating system.
 pub fn signal_file(signals: &SigSet) -> io::Result<File> {
-    if SIGNALS.get().is_none() {
+    if SIGNAL_PIPE.get().is_none() {
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&reader, true)?;
         ioctl_fionbio(&writer, true)?;
         // If another thread was faster, this pipe is closed again.
-        let _ = SIGNALS.set((reader, writer));
+        let _ = SIGNAL_PIPE.set((reader, writer));
     }
-    let (reader, _) = SIGNALS.get().expect("it was set above");
-    let handler = SigHandler::Handler(write_down);
+    let (reader, _) = SIGNAL_PIPE.get().expect("it was set above");
+    let handler = SigHandler::Handler(record_signal);
     let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
     // An ignored signal stays ignored, as `nohup` requires.
-    for signal in signals.iter().filter(|signal| !super::ignores(*signal as i32)) {
+    for signal in signals.iter().filter(|signal| !super::is_ignored(*signal as i32)) {
         // SAFETY: the handler only makes a system call, and preserves `errno`.
-        let handled = unsafe { sigaction(signal, &action) };
-        handled?;
+        let result = unsafe { sigaction(signal, &action) };
+        result?;
     }
     // Unblocking delivers the pending signals to the handler.
     signals.thread_unblock()?;
@@ -41,11 +41,11 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
 }
 
 /// The signal handler. It may interrupt any other code of this process.
-extern "C" fn write_down(signal: libc::c_int) {
+extern "C" fn record_signal(signal: libc::c_int) {
     let errno = Errno::last_raw();
-    let mut record = [0; SIGNAL_RECORD];
+    let mut record = [0; SIGNAL_INFO_LEN];
     record[..4].copy_from_slice(&signal.to_ne_bytes());
-    if let Some((_, writer)) = SIGNALS.get() {
+    if let Some((_, writer)) = SIGNAL_PIPE.get() {
         // A full pipe has hundreds of unread signals, so this one may be dropped.
         let _ = rustix::io::write(writer, &record);
     }
@@ -55,10 +55,11 @@ extern "C" fn write_down(signal: libc::c_int) {
 /// Guesses whether the terminal sent this signal, since the system does not report the sender: the
 /// terminal can send it, and our process group is in the foreground.
 pub fn is_from_terminal(signal: i32) -> bool {
-    let keys = [libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP, libc::SIGWINCH];
+    let key_signals = [libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP, libc::SIGWINCH];
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY;
-    let front = || tcgetpgrp(open("/dev/tty", flags, Mode::empty()).ok()?).ok();
-    keys.contains(&signal) && front().is_some_and(|group| Some(group) == super::group())
+    let foreground = || tcgetpgrp(open("/dev/tty", flags, Mode::empty()).ok()?).ok();
+    key_signals.contains(&signal)
+        && foreground().is_some_and(|group| Some(group) == super::own_group())
 }
 
 #[cfg(test)]
@@ -68,7 +69,7 @@ mod tests {
     use std::io::Read;
 
     #[test]
-    fn the_handler_writes_down_each_signal_also_if_it_came_before_the_file() {
+    fn handler_records_pending_and_later_signals() {
         let signals = SigSet::from(Signal::SIGWINCH);
         signals.thread_block().unwrap();
         raise(Signal::SIGWINCH).unwrap();
@@ -76,7 +77,7 @@ mod tests {
         let mut file = signal_file(&signals).unwrap();
         raise(Signal::SIGWINCH).unwrap();
 
-        let mut record = [0; SIGNAL_RECORD];
+        let mut record = [0; SIGNAL_INFO_LEN];
         for _ in 0..2 {
             file.read_exact(&mut record).unwrap();
             assert_eq!(record[..4], libc::SIGWINCH.to_ne_bytes());

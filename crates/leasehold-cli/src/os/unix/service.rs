@@ -32,7 +32,7 @@ pub fn leave_group() {
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
+pub fn shutdown_signal() -> io::Result<impl Future<Output = bool>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
@@ -47,15 +47,15 @@ pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
-    let (end, mut hang_up) = (end_signal()?, signal(SignalKind::hangup())?);
+pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
+    let (shutdown, mut hang_up) = (shutdown_signal()?, signal(SignalKind::hangup())?);
     // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
     for ignored in [SignalKind::quit(), SignalKind::user_defined1(), SignalKind::user_defined2()] {
         drop(signal(ignored)?);
     }
     Ok(async move {
         tokio::select! {
-            is_interrupt = end => is_interrupt,
+            is_interrupt = shutdown => is_interrupt,
             _ = hang_up.recv() => false,
         }
     })
@@ -64,8 +64,8 @@ pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
 /// The standard input and output, as a connection.
 pub struct StandardStreams {
     // Dropped first: if both are one terminal, only the input has saved its original flags.
-    output: Unblocked,
-    input: Unblocked,
+    output: NonBlockingFd,
+    input: NonBlockingFd,
 }
 
 impl StandardStreams {
@@ -74,8 +74,8 @@ impl StandardStreams {
     /// # Errors
     /// Errors of the operating system.
     pub fn new() -> io::Result<StandardStreams> {
-        let input = Unblocked::new(io::stdin().as_fd())?;
-        Ok(StandardStreams { output: Unblocked::new(io::stdout().as_fd())?, input })
+        let input = NonBlockingFd::new(io::stdin().as_fd())?;
+        Ok(StandardStreams { output: NonBlockingFd::new(io::stdout().as_fd())?, input })
     }
 
     /// Returns the connection to the process that started this one.
@@ -88,38 +88,38 @@ impl StandardStreams {
             input: Receiver::from_file_unchecked(self.input.file()?)?,
             output: Sender::from_file_unchecked(self.output.file()?)?,
             process: ClientProcess { pid, is_client: false },
-            other_than: None,
+            foreign_to_uid: None,
         })
     }
 }
 
 /// Restores the flags on drop: a terminal is shared, and later programs would lose output.
-struct Unblocked {
-    copy: OwnedFd,
-    flags: OFlags,
+struct NonBlockingFd {
+    fd: OwnedFd,
+    original_flags: OFlags,
 }
 
-impl Unblocked {
-    fn new(fd: BorrowedFd<'_>) -> io::Result<Unblocked> {
-        let copy = fd.try_clone_to_owned()?;
-        let flags = fcntl_getfl(&copy)?;
-        fcntl_setfl(&copy, flags | OFlags::NONBLOCK)?;
-        Ok(Unblocked { copy, flags })
+impl NonBlockingFd {
+    fn new(original: BorrowedFd<'_>) -> io::Result<NonBlockingFd> {
+        let fd = original.try_clone_to_owned()?;
+        let original_flags = fcntl_getfl(&fd)?;
+        fcntl_setfl(&fd, original_flags | OFlags::NONBLOCK)?;
+        Ok(NonBlockingFd { fd, original_flags })
     }
 
     fn file(&self) -> io::Result<File> {
-        Ok(File::from(self.copy.try_clone()?))
+        Ok(File::from(self.fd.try_clone()?))
     }
 }
 
-impl Drop for Unblocked {
+impl Drop for NonBlockingFd {
     fn drop(&mut self) {
-        let _ = fcntl_setfl(&self.copy, self.flags);
+        let _ = fcntl_setfl(&self.fd, self.original_flags);
     }
 }
 
 /// Returns the state of a process.
-pub fn state_of(pid: i32) -> ProcessState {
+pub fn process_state(pid: i32) -> ProcessState {
     let Some(process) = Pid::from_raw(pid.max(0)) else { return ProcessState::Running };
     if test_kill_process(process) == Err(Errno::SRCH) {
         return ProcessState::Exited;
@@ -142,17 +142,17 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn this_process_runs_and_an_unknown_one_counts_as_running() {
+    fn own_and_unknown_processes_count_as_running() {
         for pid in [std::process::id().try_into().unwrap(), 0, -1] {
-            assert_eq!(state_of(pid), ProcessState::Running);
+            assert_eq!(process_state(pid), ProcessState::Running);
         }
     }
 
     #[test]
-    fn a_child_that_was_waited_for_has_exited() {
+    fn reaped_child_has_exited() {
         let mut child = Command::new("true").spawn().unwrap();
         child.wait().unwrap();
 
-        assert_eq!(state_of(child.id().try_into().unwrap()), ProcessState::Exited);
+        assert_eq!(process_state(child.id().try_into().unwrap()), ProcessState::Exited);
     }
 }

@@ -3,7 +3,7 @@
 pub use leasehold::diagnose::text::quoted;
 
 /// The command that runs a shell line.
-pub const RUN_LINE: &str = "sh -c";
+pub const SHELL_PREFIX: &str = "sh -c";
 
 /// Shell builtins, for which most systems have no executable.
 pub const BUILTINS: &[&str] = &["cd", "eval", "exec", "export", "source", "ulimit", "umask"];
@@ -12,4 +12,4 @@ pub const BUILTINS: &[&str] = &["cd", "eval", "exec", "export", "source", "ulimi
 pub const INTERPRETERS: &[(&str, &str)] = &[];
 
 /// The environment variable that locates the default lock file.
-pub const STATE_VARIABLE: &str = "HOME";
+pub const HOME_VARIABLE: &str = "HOME";

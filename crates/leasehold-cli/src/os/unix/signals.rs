@@ -1,6 +1,6 @@
 //! The signals that reach this process: blocked at first, then read one after the other.
 
-use crate::os::{self, SIGNAL_RECORD};
+use crate::os::{self, SIGNAL_INFO_LEN};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
 use nix::unistd::Pid;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -29,7 +29,7 @@ pub const INTERRUPT: i32 = libc::SIGINT;
 pub const BACKGROUND_OUTPUT: [i32; 1] = [libc::SIGTTOU];
 
 /// Signals after which a program must restore its terminal, or set it up again.
-pub const OF_SCREEN: [i32; 6] =
+pub const TERMINAL_RESET: [i32; 6] =
     [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGTSTP, libc::SIGCONT];
 
 /// A received signal.
@@ -48,24 +48,26 @@ impl ReceivedSignal {
     }
 
     /// True for signals that terminate a program or cancel a wait.
-    pub fn ends(self) -> bool {
+    pub fn is_terminating(self) -> bool {
         matches!(self.signal, libc::SIGINT | libc::SIGTERM | libc::SIGHUP | libc::SIGQUIT)
     }
 
     /// True for a signal that asks a job to stop.
-    pub fn suspends(self) -> bool {
+    pub fn is_suspend(self) -> bool {
         self.signal == libc::SIGTSTP
     }
 
     /// True for a signal that continues a stopped job.
-    pub fn resumes(self) -> bool {
+    pub fn is_resume(self) -> bool {
         self.signal == libc::SIGCONT
     }
 
     /// Reads the fields `ssi_signo` and `ssi_code`.
-    fn read(info: [u8; SIGNAL_RECORD]) -> ReceivedSignal {
-        let field = |at: usize| {
-            i32::from_ne_bytes(info[at..at + 4].try_into().expect("four bytes are an integer"))
+    fn from_record(info: [u8; SIGNAL_INFO_LEN]) -> ReceivedSignal {
+        let field = |offset: usize| {
+            i32::from_ne_bytes(
+                info[offset..offset + 4].try_into().expect("four bytes are an integer"),
+            )
         };
         let signal = field(0);
         ReceivedSignal { signal, from_terminal: os::is_from_terminal(signal, field(8)) }
@@ -79,9 +81,9 @@ impl ReceivedSignal {
 /// Errors of the operating system.
 pub fn block(signals: &[i32]) -> io::Result<Vec<i32>> {
     // An ignored signal stays ignored, as `nohup` requires. Blocked, it would be reported to us.
-    let wanted = signals.iter().copied().filter(|signal| !os::ignores(*signal));
-    let before = set_of(wanted).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    Ok(before.iter().map(|signal| signal as i32).collect())
+    let wanted = signals.iter().copied().filter(|signal| !os::is_ignored(*signal));
+    let previous = to_sigset(wanted).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    Ok(previous.iter().map(|signal| signal as i32).collect())
 }
 
 /// Blocks all signals, in a process that must outlive the others.
@@ -93,7 +95,7 @@ pub fn block_all() -> io::Result<()> {
 }
 
 /// Returns the set of these signals, except for real-time signals, which have no names.
-pub fn set_of(signals: impl IntoIterator<Item = i32>) -> SigSet {
+pub fn to_sigset(signals: impl IntoIterator<Item = i32>) -> SigSet {
     signals.into_iter().filter_map(|signal| Signal::try_from(signal).ok()).collect()
 }
 
@@ -107,13 +109,13 @@ impl SignalFile {
     /// # Errors
     /// Errors of the operating system.
     pub fn open(signals: &[i32]) -> io::Result<SignalFile> {
-        os::signal_file(&set_of(signals.iter().copied())).map(SignalFile)
+        os::signal_file(&to_sigset(signals.iter().copied())).map(SignalFile)
     }
 
     /// Returns the next pending signal, if there is one.
     pub fn next(&self) -> Option<ReceivedSignal> {
-        let mut info = [0; SIGNAL_RECORD];
-        (&self.0).read_exact(&mut info).ok().map(|()| ReceivedSignal::read(info))
+        let mut info = [0; SIGNAL_INFO_LEN];
+        (&self.0).read_exact(&mut info).ok().map(|()| ReceivedSignal::from_record(info))
     }
 }
 
@@ -138,10 +140,10 @@ impl Signals {
 
     /// Waits for the next signal. Cancel safe.
     pub async fn next(&self) -> ReceivedSignal {
-        let mut info = [0; SIGNAL_RECORD];
+        let mut info = [0; SIGNAL_INFO_LEN];
         loop {
             match self.0.try_read(&mut info) {
-                Ok(SIGNAL_RECORD) => return ReceivedSignal::read(info),
+                Ok(SIGNAL_INFO_LEN) => return ReceivedSignal::from_record(info),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 _ => return pending().await,
             }
@@ -151,14 +153,14 @@ impl Signals {
     }
 
     /// Waits for the next signal that cancels a wait. Cancel safe.
-    pub async fn end(&self) -> ReceivedSignal {
+    pub async fn next_terminating(&self) -> ReceivedSignal {
         loop {
             let received = self.next().await;
-            if received.ends() {
+            if received.is_terminating() {
                 return received;
             }
-            if received.suspends() {
-                stop(false);
+            if received.is_suspend() {
+                suspend(false);
             }
         }
     }
@@ -168,12 +170,12 @@ impl Signals {
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn reader(signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
+pub fn blocking_reader(signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
     let file = SignalFile::open(signals)?;
     Ok(move || {
         loop {
-            if let Some(arrival) = file.next() {
-                return arrival;
+            if let Some(received) = file.next() {
+                return received;
             }
             let _ = poll(&mut [PollFd::new(&file, PollFlags::IN)], None);
         }
@@ -182,24 +184,24 @@ pub fn reader(signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send 
 
 /// Stops this process, or its whole group, by SIGTSTP. Returns when it is continued, or at once if
 /// no shell could continue it (an orphaned group).
-pub fn stop(group: bool) {
-    let stop = SigSet::from(Signal::SIGTSTP);
-    let Ok(before) = stop.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else { return };
+pub fn suspend(whole_group: bool) {
+    let sigtstp = SigSet::from(Signal::SIGTSTP);
+    let Ok(previous) = sigtstp.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else { return };
     // The system sends a signal for process 0 to our own process group.
-    let receiver = if group { Pid::from_raw(0) } else { Pid::this() };
-    os::with_default_effect(Signal::SIGTSTP, || {
+    let receiver = if whole_group { Pid::from_raw(0) } else { Pid::this() };
+    os::with_default_action(Signal::SIGTSTP, || {
         let _ = kill(receiver, Signal::SIGTSTP);
     });
-    if before.contains(Signal::SIGTSTP) {
-        let _ = stop.thread_block();
+    if previous.contains(Signal::SIGTSTP) {
+        let _ = sigtstp.thread_block();
     }
 }
 
 /// Raises SIGINT in this process, or its whole group, as callers expect of an interrupted program.
-pub fn die_of_interrupt(group: bool) {
+pub fn die_of_interrupt(whole_group: bool) {
     let _ = SigSet::from(Signal::SIGINT).thread_unblock();
-    os::with_default_effect(Signal::SIGINT, || {
-        if group {
+    os::with_default_action(Signal::SIGINT, || {
+        if whole_group {
             let _ = kill(Pid::from_raw(0), Signal::SIGINT);
         }
         let _ = raise(Signal::SIGINT);
@@ -217,9 +219,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blocked_signal_is_read_and_the_old_mask_is_told() {
-        let before = block(&[libc::SIGUSR1]).unwrap();
-        assert!(!before.contains(&libc::SIGUSR1));
+    fn blocked_signal_is_read_and_old_mask_is_returned() {
+        let previous = block(&[libc::SIGUSR1]).unwrap();
+        assert!(!previous.contains(&libc::SIGUSR1));
         assert!(block(&[libc::SIGUSR2]).unwrap().contains(&libc::SIGUSR1));
         let signals = SignalFile::open(&[libc::SIGUSR1]).unwrap();
         assert_eq!(signals.next(), None);
@@ -228,6 +230,6 @@ mod tests {
             signals.next(),
             Some(ReceivedSignal { signal: libc::SIGUSR1, from_terminal: false })
         );
-        set_of(before).thread_set_mask().unwrap();
+        to_sigset(previous).thread_set_mask().unwrap();
     }
 }

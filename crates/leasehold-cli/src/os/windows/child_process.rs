@@ -1,7 +1,7 @@
 //! Starts hidden subcommands of the CLI, connected by two pipes that carry lines of JSON.
 
-use super::{checked, owned};
-use crate::os::json_lines::line;
+use super::{check_bool, own_handle};
+use crate::os::json_lines::encode;
 use serde::Serialize;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
@@ -41,13 +41,13 @@ impl Write for ProcessLink {
 ///
 /// # Errors
 /// Fails if the process or a pipe cannot be created.
-pub fn start_apart(
+pub fn start_in_new_group(
     name: &str,
     setup: &impl Serialize,
-    complete: impl FnOnce(&mut Command),
+    configure: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, ProcessLink)> {
-    let (process, mut link) = spawn_apart(name, complete)?;
-    link.write_all(&line(setup))?;
+    let (process, mut link) = spawn_in_new_group(name, configure)?;
+    link.write_all(&encode(setup))?;
     Ok((process, link))
 }
 
@@ -55,20 +55,20 @@ pub fn start_apart(
 ///
 /// # Errors
 /// Fails if the process or a pipe cannot be created.
-pub fn spawn_apart(
+pub fn spawn_in_new_group(
     name: &str,
-    complete: impl FnOnce(&mut Command),
+    configure: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, ProcessLink)> {
-    let ((input, its_output), (its_input, output)) = (io::pipe()?, io::pipe()?);
+    let ((input, child_out), (child_in, output)) = (io::pipe()?, io::pipe()?);
     // No other process is spawned meanwhile that could inherit them. The child clears the flag.
-    let its = [its_input.as_raw_handle(), its_output.as_raw_handle()];
-    its.into_iter().try_for_each(|handle| set_inherited(handle, true))?;
+    let handles = [child_in.as_raw_handle(), child_out.as_raw_handle()];
+    handles.into_iter().try_for_each(|handle| set_inherited(handle, true))?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg(name).arg(format!("{},{}", its[0] as usize, its[1] as usize));
+    command.arg(name).arg(format!("{},{}", handles[0] as usize, handles[1] as usize));
     // The child of a process without a console would open a window.
     let window = if has_console() { 0 } else { CREATE_NO_WINDOW };
     command.creation_flags(CREATE_NEW_PROCESS_GROUP | window);
-    complete(&mut command);
+    configure(&mut command);
     Ok((command.spawn()?, ProcessLink { input, output }))
 }
 
@@ -76,24 +76,24 @@ pub fn spawn_apart(
 ///
 /// # Errors
 /// Fails if there are no such pipes.
-pub fn parent(handles: &OsStr) -> io::Result<ProcessLink> {
+pub fn parent_link(handles: &OsStr) -> io::Result<ProcessLink> {
     let pair = handles.to_str().and_then(|text| text.split_once(','));
     let (input, output) = pair.filter(|(a, b)| a != b).ok_or(ErrorKind::InvalidInput)?;
-    Ok(ProcessLink { input: inherited(input)?.into(), output: inherited(output)?.into() })
+    Ok(ProcessLink { input: take_inherited(input)?.into(), output: take_inherited(output)?.into() })
 }
 
-fn inherited(number: &str) -> io::Result<OwnedHandle> {
+fn take_inherited(number: &str) -> io::Result<OwnedHandle> {
     let handle = number.parse::<usize>().map_err(|_| ErrorKind::InvalidInput)? as RawHandle;
     set_inherited(handle, false)?;
     // SAFETY: the handle is open, and by the protocol of the hidden subcommand nothing else in this
     // process owns it.
-    unsafe { owned(handle) }
+    unsafe { own_handle(handle) }
 }
 
 fn set_inherited(handle: RawHandle, is_inherited: bool) -> io::Result<()> {
     let flags = if is_inherited { HANDLE_FLAG_INHERIT } else { 0 };
     // SAFETY: the call changes one flag, and fails if there is no such handle.
-    checked(unsafe { SetHandleInformation(handle, HANDLE_FLAG_INHERIT, flags) })
+    check_bool(unsafe { SetHandleInformation(handle, HANDLE_FLAG_INHERIT, flags) })
 }
 
 fn has_console() -> bool {

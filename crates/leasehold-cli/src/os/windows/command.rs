@@ -10,27 +10,27 @@ use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
 /// The extensions that can be started without an interpreter, in the usual order.
-const STARTABLE: [&str; 4] = [".com", ".exe", ".bat", ".cmd"];
+const EXECUTABLE_EXTS: [&str; 4] = [".com", ".exe", ".bat", ".cmd"];
 
 /// Returns the command for a program and its arguments.
-pub fn command(words: &[OsString]) -> Command {
+pub fn build_command(argv: &[OsString]) -> Command {
     let directories = env::var_os("PATH").unwrap_or_default();
-    let extensions = env::var("PATHEXT").unwrap_or_else(|_| STARTABLE.join(";"));
-    let found = find(Path::new(&words[0]), &directories, &extensions);
-    let mut command = Command::new(found.as_deref().map_or(&*words[0], Path::as_os_str));
-    match words {
+    let extensions = env::var("PATHEXT").unwrap_or_else(|_| EXECUTABLE_EXTS.join(";"));
+    let found = find_executable(Path::new(&argv[0]), &directories, &extensions);
+    let mut command = Command::new(found.as_deref().map_or(&*argv[0], Path::as_os_str));
+    match argv {
         // `cmd.exe` has no escaped quotes. It removes the outer ones, and reads the rest as typed.
-        [_, options @ .., line] if is_quoted_line(words) => {
+        [_, options @ .., line] if is_quoted_line(argv) => {
             command.args(options).raw_arg(format!("\"{}\"", line.display()))
         }
-        _ => command.args(&words[1..]),
+        _ => command.args(&argv[1..]),
     };
     command
 }
 
 /// Returns true for `cmd /c LINE`, where the line has quotes.
-fn is_quoted_line(words: &[OsString]) -> bool {
-    let [program, .., option, line] = words else { return false };
+fn is_quoted_line(argv: &[OsString]) -> bool {
+    let [program, .., option, line] = argv else { return false };
     Path::new(program).file_stem().is_some_and(|name| name.eq_ignore_ascii_case("cmd"))
         && option.eq_ignore_ascii_case("/c")
         && line.as_encoded_bytes().contains(&b'"')
@@ -38,14 +38,14 @@ fn is_quoted_line(words: &[OsString]) -> bool {
 
 /// Searches `directories`, then the working directory, for the program with one of `extensions`.
 /// `cmd.exe` has the opposite order, which lets a stray file replace a system program.
-fn find(program: &Path, directories: &OsStr, extensions: &str) -> Option<PathBuf> {
+fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Option<PathBuf> {
     let name = program.to_string_lossy().to_ascii_lowercase();
-    let own = STARTABLE.iter().any(|it| name.ends_with(it)).then_some("");
-    let is_startable = |it: &&str| STARTABLE.contains(&&*it.to_ascii_lowercase());
+    let as_given = EXECUTABLE_EXTS.iter().any(|ext| name.ends_with(ext)).then_some("");
+    let is_executable = |ext: &&str| EXECUTABLE_EXTS.contains(&&*ext.to_ascii_lowercase());
     let extensions: Vec<&str> =
-        own.into_iter().chain(extensions.split(';').filter(is_startable)).collect();
+        as_given.into_iter().chain(extensions.split(';').filter(is_executable)).collect();
     let is_bare = program.components().count() == 1;
-    let directories = env::split_paths(directories).filter(|it| is_bare && it.is_absolute());
+    let directories = env::split_paths(directories).filter(|dir| is_bare && dir.is_absolute());
     let with_extension = |stem: PathBuf| {
         let files = extensions.iter().map(|extension| {
             let mut file = stem.clone().into_os_string();
@@ -64,15 +64,15 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_program_is_found_by_the_order_of_the_directories_and_then_of_the_extensions() {
+    fn search_order_is_directories_then_extensions() {
         let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [first, second] = [first.path(), second.path()];
-        let files = ["npm", "npm.js", "npm.cmd", "a.b.cmd", "a.b.exe"].map(|it| first.join(it));
+        let files = ["npm", "npm.js", "npm.cmd", "a.b.cmd", "a.b.exe"].map(|name| first.join(name));
         for file in files.iter().chain([&second.join("npm.exe")]) {
             fs::write(file, "").unwrap();
         }
         let directories = env::join_paths([first, second]).unwrap();
-        let found = |program: &Path| find(program, &directories, ".JS;.EXE;.CMD");
+        let found = |program: &Path| find_executable(program, &directories, ".JS;.EXE;.CMD");
 
         assert_eq!(found("npm".as_ref()).unwrap(), first.join("npm.cmd"));
         assert_eq!(found("npm.exe".as_ref()).unwrap(), second.join("npm.exe"));

@@ -7,7 +7,7 @@ use std::path::Path;
 use windows_sys::Win32::Storage::FileSystem::{FILE_TYPE_PIPE, GetFileType};
 
 /// Opens a target that must not be replaced: our stdout, a pipe or a device; else `None`.
-pub fn stream(file: &Path) -> Option<io::Result<File>> {
+pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
     if file == Path::new("-") {
         return Some(io::stdout().as_handle().try_clone_to_owned().map(File::from));
     }

@@ -1,6 +1,6 @@
 //! Job objects, which contain a process and all its descendants, and named markers.
 
-use super::{Pid, checked, owned, wide};
+use super::{Pid, check_bool, own_handle, to_wide};
 use std::io;
 use std::os::windows::io::{AsRawHandle, OwnedHandle};
 use std::os::windows::process::CommandExt;
@@ -21,10 +21,10 @@ use windows_sys::Win32::System::Threading::{
     WaitForSingleObject,
 };
 
-const QUERY: u32 = 4;
+const JOB_OBJECT_QUERY: u32 = 4;
 
 /// What a Unix shell reports after SIGKILL.
-const TERMINATED: u32 = 137;
+const KILLED_EXIT_CODE: u32 = 137;
 
 #[link(name = "ntdll")]
 unsafe extern "system" {
@@ -42,31 +42,33 @@ impl JobObject {
     /// # Errors
     /// Errors of the operating system.
     pub fn create(name: Option<&str>) -> io::Result<JobObject> {
-        let name = name.map(wide);
+        let name = name.map(to_wide);
         let name = name.as_ref().map_or(null(), |name| name.as_ptr());
         // SAFETY: the name is NUL-terminated, and the handle is new.
-        unsafe { owned(CreateJobObjectW(null(), name)) }.map(JobObject)
+        unsafe { own_handle(CreateJobObjectW(null(), name)) }.map(JobObject)
     }
 
     /// Opens the job with this name, for [`JobObject::members`].
     pub fn open(name: &str) -> Option<JobObject> {
         // SAFETY: the name is NUL-terminated, and the handle is new.
-        unsafe { owned(OpenJobObjectW(QUERY, 0, wide(name).as_ptr())) }.ok().map(JobObject)
+        unsafe { own_handle(OpenJobObjectW(JOB_OBJECT_QUERY, 0, to_wide(name).as_ptr())) }
+            .ok()
+            .map(JobObject)
     }
 
     /// Chooses whether the system terminates the job's processes when its last handle is closed.
     ///
     /// # Errors
     /// Errors of the operating system.
-    pub fn kill_on_close(&self, kills: bool) -> io::Result<()> {
+    pub fn kill_on_close(&self, enabled: bool) -> io::Result<()> {
         let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
-        if kills {
+        if enabled {
             limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
         }
         let (class, size) = (JobObjectExtendedLimitInformation, size_of_val(&limits) as u32);
         let limits = (&raw const limits).cast();
         // SAFETY: the structure matches the class, and has this size.
-        checked(unsafe { SetInformationJobObject(self.0.as_raw_handle(), class, limits, size) })
+        check_bool(unsafe { SetInformationJobObject(self.0.as_raw_handle(), class, limits, size) })
     }
 
     /// Adds a process.
@@ -75,7 +77,7 @@ impl JobObject {
     /// Errors of the operating system.
     pub fn assign(&self, process: &Child) -> io::Result<()> {
         // SAFETY: both handles are open.
-        checked(unsafe {
+        check_bool(unsafe {
             AssignProcessToJobObject(self.0.as_raw_handle(), process.as_raw_handle())
         })
     }
@@ -101,7 +103,7 @@ impl JobObject {
     /// Begins to terminate all processes of the job.
     pub fn terminate(&self) {
         // SAFETY: the handle is open.
-        unsafe { TerminateJobObject(self.0.as_raw_handle(), TERMINATED) };
+        unsafe { TerminateJobObject(self.0.as_raw_handle(), KILLED_EXIT_CODE) };
     }
 
     /// Returns true once the job is known to have no process.
@@ -115,16 +117,16 @@ impl JobObject {
     /// Errors of the operating system.
     pub fn members(&self) -> io::Result<Vec<Pid>> {
         /// JOBOBJECT_BASIC_PROCESS_ID_LIST begins with two counts of 32 bits.
-        const HEAD: usize = 8 / size_of::<usize>();
+        const HEADER_LEN: usize = 8 / size_of::<usize>();
         let (job, class) = (self.0.as_raw_handle(), JobObjectBasicProcessIdList);
         let mut list = vec![0_usize; 64];
         loop {
             let (buffer, size) = (list.as_mut_ptr().cast(), size_of_val(&*list) as u32);
             // SAFETY: the buffer has this size, and the alignment of the structure.
-            let asked = unsafe { QueryInformationJobObject(job, class, buffer, size, null_mut()) };
-            match checked(asked) {
+            let result = unsafe { QueryInformationJobObject(job, class, buffer, size, null_mut()) };
+            match check_bool(result) {
                 Ok(()) => {
-                    let ids = list[HEAD..].iter().take_while(|id| **id != 0);
+                    let ids = list[HEADER_LEN..].iter().take_while(|id| **id != 0);
                     return Ok(ids.map(|id| *id as Pid).collect());
                 }
                 Err(error) if error.raw_os_error() == Some(ERROR_MORE_DATA as i32) => {
@@ -138,16 +140,16 @@ impl JobObject {
 
 /// A name that this user's processes can see, while a handle to it is open and it is not revoked.
 #[derive(Debug)]
-pub struct Mark(OwnedHandle);
+pub struct NamedMarker(OwnedHandle);
 
-impl Mark {
+impl NamedMarker {
     /// Creates or opens the marker.
     ///
     /// # Errors
     /// Errors of the operating system.
-    pub fn create(name: &str) -> io::Result<Mark> {
+    pub fn create(name: &str) -> io::Result<NamedMarker> {
         // SAFETY: the name is NUL-terminated, and the handle is new.
-        unsafe { owned(CreateEventW(null(), 1, 0, wide(name).as_ptr())) }.map(Mark)
+        unsafe { own_handle(CreateEventW(null(), 1, 0, to_wide(name).as_ptr())) }.map(NamedMarker)
     }
 
     /// Revokes the marker permanently.
@@ -157,10 +159,11 @@ impl Mark {
     }
 
     /// Returns true if this marker exists and was not revoked.
-    pub fn stands(name: &str) -> bool {
+    pub fn is_valid(name: &str) -> bool {
         // SAFETY: the name is NUL-terminated, and the handle is new.
-        let event =
-            unsafe { owned(OpenEventW(SYNCHRONIZATION_SYNCHRONIZE, 0, wide(name).as_ptr())) };
+        let event = unsafe {
+            own_handle(OpenEventW(SYNCHRONIZATION_SYNCHRONIZE, 0, to_wide(name).as_ptr()))
+        };
         // SAFETY: the handle is open.
         event.is_ok_and(
             |event| unsafe { WaitForSingleObject(event.as_raw_handle(), 0) } == WAIT_TIMEOUT,
@@ -171,7 +174,7 @@ impl Mark {
 /// Returns all processes of this host, each with the name of its program.
 pub fn processes() -> Vec<(Pid, String)> {
     // SAFETY: the handle is new.
-    let snapshot = unsafe { owned(CreateToolhelp32Snapshot(TH32CS_SNAPPROCESS, 0)) };
+    let snapshot = unsafe { own_handle(CreateToolhelp32Snapshot(TH32CS_SNAPPROCESS, 0)) };
     let Ok(snapshot) = snapshot else { return Vec::new() };
     let mut entry =
         PROCESSENTRY32W { dwSize: size_of::<PROCESSENTRY32W>() as u32, ..Default::default() };
@@ -193,7 +196,7 @@ mod tests {
     use std::process::Stdio;
 
     #[test]
-    fn a_command_starts_inside_its_job_and_is_terminated_with_it() {
+    fn command_starts_in_job_and_is_terminated_with_it() {
         let job = JobObject::create(None).unwrap();
         let mut shell = Command::new("cmd");
         let mut child = job.spawn(shell.stdin(Stdio::piped()).stdout(Stdio::null())).unwrap();
@@ -206,15 +209,15 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_stands_until_it_is_revoked_or_dropped() {
+    fn marker_is_valid_until_revoked_or_dropped() {
         let names =
-            ["revoked", "dropped"].map(|it| format!("leasehold-{it}-{}", std::process::id()));
-        let [revoked, dropped] = names.each_ref().map(|name| Mark::create(name).unwrap());
-        assert!(names.iter().all(|name| Mark::stands(name)));
+            ["revoked", "dropped"].map(|kind| format!("leasehold-{kind}-{}", std::process::id()));
+        let [revoked, dropped] = names.each_ref().map(|name| NamedMarker::create(name).unwrap());
+        assert!(names.iter().all(|name| NamedMarker::is_valid(name)));
 
         revoked.revoke();
         drop(dropped);
 
-        assert!(!names.iter().any(|name| Mark::stands(name)));
+        assert!(!names.iter().any(|name| NamedMarker::is_valid(name)));
     }
 }

@@ -1,6 +1,6 @@
 //! The named pipe of an agent, which only its user can open.
 
-use super::{checked, owned, wide};
+use super::{check_bool, own_handle, to_wide};
 use crate::os::peer::{ClientConnection, ClientProcess};
 use std::io::{self, ErrorKind};
 use std::os::windows::io::AsRawHandle;
@@ -21,16 +21,17 @@ use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken}
 /// True if a client passes a listening socket to its own agent. Otherwise it names one in `--socket`.
 pub const IS_INHERITED: bool = false;
 
-const PIPES: &str = r"\\.\pipe\";
+const PIPE_PREFIX: &str = r"\\.\pipe\";
 
 /// The connection of a client.
-pub type Accepted = ClientConnection<ReadHalf<NamedPipeServer>, WriteHalf<NamedPipeServer>>;
+pub type AcceptedConnection =
+    ClientConnection<ReadHalf<NamedPipeServer>, WriteHalf<NamedPipeServer>>;
 
 /// The listener that accepts the clients of an agent.
 pub struct AgentListener {
     path: PathBuf,
     /// Who may open the pipe, in the security descriptor definition language.
-    access: Vec<u16>,
+    sddl: Vec<u16>,
     /// The instance that the next client gets.
     next: NamedPipeServer,
 }
@@ -55,43 +56,47 @@ impl AgentListener {
             ));
         }
         let text = path.to_string_lossy().to_ascii_lowercase();
-        if text.strip_prefix(PIPES).is_none_or(str::is_empty) {
-            return Err(io::Error::other(format!("on Windows, use a named pipe: {PIPES}NAME")));
+        if text.strip_prefix(PIPE_PREFIX).is_none_or(str::is_empty) {
+            return Err(io::Error::other(format!(
+                "on Windows, use a named pipe: {PIPE_PREFIX}NAME"
+            )));
         }
-        let taken = || io::Error::other("the pipe is in use by another process");
+        let in_use = || io::Error::other("the pipe is in use by another process");
         // Wine would create a second first instance.
         // SAFETY: the name is NUL-terminated.
-        if unsafe { WaitNamedPipeW(wide(path).as_ptr(), 1) } != 0 {
-            return Err(taken());
+        if unsafe { WaitNamedPipeW(to_wide(path).as_ptr(), 1) } != 0 {
+            return Err(in_use());
         }
-        let user = own_user()?;
-        let access = wide(format!("O:{user}D:P(A;;GA;;;{user})"));
-        let next = instance(path, &access, true).map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => taken(),
+        let user = own_user_sid()?;
+        let sddl = to_wide(format!("O:{user}D:P(A;;GA;;;{user})"));
+        let next = create_instance(path, &sddl, true).map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => in_use(),
             _ => error,
         })?;
-        Ok(AgentListener { path: path.into(), access, next })
+        Ok(AgentListener { path: path.into(), sddl, next })
     }
 
     /// Waits for the next client. Cancel safe.
     ///
     /// # Errors
     /// Errors of the operating system.
-    pub async fn accept(&mut self) -> io::Result<Accepted> {
+    pub async fn accept(&mut self) -> io::Result<AcceptedConnection> {
         let connected = self.next.connect().await;
         // The name always has an instance, so no other process can take it over.
-        let pipe = std::mem::replace(&mut self.next, instance(&self.path, &self.access, false)?);
+        let pipe =
+            std::mem::replace(&mut self.next, create_instance(&self.path, &self.sddl, false)?);
         connected?;
         let mut pid = 0;
         // SAFETY: the handle is open, and the call writes one number.
-        let asked = checked(unsafe { GetNamedPipeClientProcessId(pipe.as_raw_handle(), &mut pid) });
-        let process = ClientProcess { pid: asked.ok().map(|()| pid as i32), is_client: true };
+        let result =
+            check_bool(unsafe { GetNamedPipeClientProcessId(pipe.as_raw_handle(), &mut pid) });
+        let process = ClientProcess { pid: result.ok().map(|()| pid as i32), is_client: true };
         let (input, output) = tokio::io::split(pipe);
-        Ok(ClientConnection { input, output, process, other_than: None })
+        Ok(ClientConnection { input, output, process, foreign_to_uid: None })
     }
 
     /// Does nothing, since a pipe leaves no files behind.
-    pub fn remove_private(self) {}
+    pub fn remove_private_dir(self) {}
 }
 
 /// Returns false, so this process continues: its client has started it without a console, and no
@@ -103,12 +108,12 @@ pub fn detach() -> io::Result<bool> {
     Ok(false)
 }
 
-fn instance(path: &Path, access: &[u16], is_first: bool) -> io::Result<NamedPipeServer> {
+fn create_instance(path: &Path, sddl: &[u16], is_first: bool) -> io::Result<NamedPipeServer> {
     let mut descriptor = null_mut();
     // SAFETY: the string is NUL-terminated, and the size is optional.
-    checked(unsafe {
+    check_bool(unsafe {
         ConvertStringSecurityDescriptorToSecurityDescriptorW(
-            access.as_ptr(),
+            sddl.as_ptr(),
             SDDL_REVISION_1,
             &mut descriptor,
             null_mut(),
@@ -129,24 +134,26 @@ fn instance(path: &Path, access: &[u16], is_first: bool) -> io::Result<NamedPipe
     pipe
 }
 
-fn own_user() -> io::Result<String> {
+fn own_user_sid() -> io::Result<String> {
     let mut token = null_mut();
     // SAFETY: the handle of the current process is always valid, and that of the token is new.
     let token = unsafe {
-        checked(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
-        owned(token)?
+        check_bool(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
+        own_handle(token)?
     };
     // Room for the structure, and for the longest identifier behind it.
     let mut buffer = [TOKEN_USER::default(); 16];
-    let (at, size) = (buffer.as_mut_ptr().cast(), size_of_val(&buffer) as u32);
+    let (ptr, size) = (buffer.as_mut_ptr().cast(), size_of_val(&buffer) as u32);
     // SAFETY: the buffer has this size.
-    checked(unsafe { GetTokenInformation(token.as_raw_handle(), TokenUser, at, size, &mut 0) })?;
+    check_bool(unsafe {
+        GetTokenInformation(token.as_raw_handle(), TokenUser, ptr, size, &mut 0)
+    })?;
     let mut text = null_mut();
     // SAFETY: the identifier lies in the buffer.
-    checked(unsafe { ConvertSidToStringSidW(buffer[0].User.Sid, &mut text) })?;
+    check_bool(unsafe { ConvertSidToStringSidW(buffer[0].User.Sid, &mut text) })?;
     // SAFETY: the system allocated the string, which is NUL-terminated.
     unsafe {
-        let units: Vec<u16> = (0..).map(|at| *text.add(at)).take_while(|unit| *unit != 0).collect();
+        let units: Vec<u16> = (0..).map(|i| *text.add(i)).take_while(|unit| *unit != 0).collect();
         LocalFree(text.cast());
         Ok(String::from_utf16_lossy(&units))
     }
@@ -158,8 +165,8 @@ mod tests {
     use tokio::net::windows::named_pipe::ClientOptions;
 
     #[tokio::test]
-    async fn a_pipe_has_one_agent_and_tells_the_process_of_each_client() {
-        let path = PathBuf::from(format!("{PIPES}leasehold-test-{}", std::process::id()));
+    async fn pipe_has_one_agent_and_reports_client_pids() {
+        let path = PathBuf::from(format!("{PIPE_PREFIX}leasehold-test-{}", std::process::id()));
         let mut listener = AgentListener::bind(&path, None).unwrap();
         assert!(AgentListener::bind(&path, None).is_err());
 
@@ -171,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_no_pipe() {
+    fn file_path_is_rejected() {
         let error = AgentListener::bind(Path::new(r"C:\agent.sock"), None).err().unwrap();
-        assert!(error.to_string().contains(PIPES), "{error}");
+        assert!(error.to_string().contains(PIPE_PREFIX), "{error}");
     }
 }

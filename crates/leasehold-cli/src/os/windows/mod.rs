@@ -58,7 +58,7 @@ pub fn raise_priority() {
     unsafe { SetThreadPriority(GetCurrentThread(), THREAD_PRIORITY_TIME_CRITICAL) };
 }
 
-fn checked(result: BOOL) -> io::Result<()> {
+fn check_bool(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
@@ -66,7 +66,7 @@ fn checked(result: BOOL) -> io::Result<()> {
 ///
 /// # Safety
 /// Nothing else may close the handle.
-unsafe fn owned(handle: HANDLE) -> io::Result<OwnedHandle> {
+unsafe fn own_handle(handle: HANDLE) -> io::Result<OwnedHandle> {
     if handle.is_null() || handle == INVALID_HANDLE_VALUE {
         return Err(io::Error::last_os_error());
     }
@@ -75,7 +75,7 @@ unsafe fn owned(handle: HANDLE) -> io::Result<OwnedHandle> {
 }
 
 /// Encodes a string as NUL-terminated UTF-16.
-fn wide(text: impl AsRef<OsStr>) -> Vec<u16> {
+fn to_wide(text: impl AsRef<OsStr>) -> Vec<u16> {
     text.as_ref().encode_wide().chain([0]).collect()
 }
 
@@ -84,10 +84,10 @@ mod tests {
     use leasehold::world::World;
 
     #[test]
-    fn the_clock_is_that_of_the_library() {
+    fn clock_matches_library_clock() {
         let world = World::with_thread("clock").unwrap();
-        let (before, own, after) = (world.now(), super::now(), world.now());
-        assert!(before <= own && own <= after);
+        let (before, ours, after) = (world.now(), super::now(), world.now());
+        assert!(before <= ours && ours <= after);
         world.stop();
     }
 }

@@ -1,6 +1,6 @@
 //! Process support for `agent` and `serve` on Windows.
 
-use super::owned;
+use super::own_handle;
 use super::signals::Signals;
 use crate::os::peer::{ClientConnection, ClientProcess, ProcessState};
 use std::io;
@@ -26,17 +26,17 @@ pub fn leave_group() {}
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
+pub fn shutdown_signal() -> io::Result<impl Future<Output = bool>> {
     let signals = Signals::open()?;
-    Ok(async move { signals.end().await.is_ctrl_c() })
+    Ok(async move { signals.next_terminating().await.is_ctrl_c() })
 }
 
 /// The same as [`shutdown_signal`], which handles every console event.
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
-    end_signal()
+pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
+    shutdown_signal()
 }
 
 /// The standard input and output, as a connection.
@@ -58,15 +58,15 @@ impl StandardStreams {
     pub fn connection(&self) -> io::Result<ClientConnection<Stdin, Stdout>> {
         let (input, output) = (tokio::io::stdin(), tokio::io::stdout());
         let process = ClientProcess { pid: None, is_client: false };
-        Ok(ClientConnection { input, output, process, other_than: None })
+        Ok(ClientConnection { input, output, process, foreign_to_uid: None })
     }
 }
 
 /// Returns the state of a process.
-pub fn state_of(pid: i32) -> ProcessState {
+pub fn process_state(pid: i32) -> ProcessState {
     let Ok(pid @ 1..) = u32::try_from(pid) else { return ProcessState::Running };
     // SAFETY: the handle is new.
-    let has_exited = match unsafe { owned(OpenProcess(PROCESS_SYNCHRONIZE, 0, pid)) } {
+    let has_exited = match unsafe { own_handle(OpenProcess(PROCESS_SYNCHRONIZE, 0, pid)) } {
         // SAFETY: the handle is open.
         Ok(process) => {
             (unsafe { WaitForSingleObject(process.as_raw_handle(), 0) }) == WAIT_OBJECT_0
@@ -82,11 +82,11 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn this_process_runs_and_a_child_that_was_waited_for_has_exited() {
+    fn own_process_runs_and_reaped_child_has_exited() {
         let mut child = Command::new("cmd").args(["/c", "exit"]).spawn().unwrap();
         child.wait().unwrap();
 
-        assert_eq!(state_of(child.id().try_into().unwrap()), ProcessState::Exited);
-        assert_eq!(state_of(std::process::id().try_into().unwrap()), ProcessState::Running);
+        assert_eq!(process_state(child.id().try_into().unwrap()), ProcessState::Exited);
+        assert_eq!(process_state(std::process::id().try_into().unwrap()), ProcessState::Running);
     }
 }

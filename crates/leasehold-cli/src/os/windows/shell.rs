@@ -1,7 +1,7 @@
 //! The usual shell of Windows, for hints.
 
 /// The command that runs a shell line.
-pub const RUN_LINE: &str = "cmd /c";
+pub const SHELL_PREFIX: &str = "cmd /c";
 
 /// Shell builtins, which have no executable.
 pub const BUILTINS: &[&str] = &[
@@ -14,10 +14,10 @@ pub const INTERPRETERS: &[(&str, &str)] =
     &[(".js", "node"), (".ps1", "powershell -File"), (".py", "python")];
 
 /// The environment variable that locates the default lock file.
-pub const STATE_VARIABLE: &str = "LOCALAPPDATA";
+pub const HOME_VARIABLE: &str = "LOCALAPPDATA";
 
 /// Quotes a string as one argument of a command line.
-pub fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && !word.contains([' ', '"', '|', '&', '<', '>', '^']);
-    if is_plain { word.into() } else { format!("\"{}\"", word.replace('"', "\\\"")) }
+pub fn quoted(arg: &str) -> String {
+    let is_plain = !arg.is_empty() && !arg.contains([' ', '"', '|', '&', '<', '>', '^']);
+    if is_plain { arg.into() } else { format!("\"{}\"", arg.replace('"', "\\\"")) }
 }

@@ -24,7 +24,7 @@ pub const FORWARDED: [i32; 3] = [CLOSE, INTERRUPT, BREAK];
 pub const BACKGROUND_OUTPUT: [i32; 0] = [];
 
 /// Signals after which a program must restore its terminal.
-pub const OF_SCREEN: [i32; 3] = FORWARDED;
+pub const TERMINAL_RESET: [i32; 3] = FORWARDED;
 
 static PENDING: Mutex<VecDeque<i32>> = Mutex::new(VecDeque::new());
 static ARRIVED: Notify = Notify::const_new();
@@ -45,17 +45,17 @@ impl ReceivedSignal {
     }
 
     /// True for signals that terminate a program or cancel a wait.
-    pub fn ends(self) -> bool {
+    pub fn is_terminating(self) -> bool {
         true
     }
 
     /// True for a signal that asks a job to stop.
-    pub fn suspends(self) -> bool {
+    pub fn is_suspend(self) -> bool {
         false
     }
 
     /// True for a signal that continues a stopped job.
-    pub fn resumes(self) -> bool {
+    pub fn is_resume(self) -> bool {
         false
     }
 }
@@ -68,7 +68,7 @@ impl ReceivedSignal {
 pub fn block(_signals: &[i32]) -> io::Result<Vec<i32>> {
     static INSTALLED: Once = Once::new();
     // SAFETY: the handler is a function, which lasts as long as the process.
-    INSTALLED.call_once(|| _ = unsafe { SetConsoleCtrlHandler(Some(write_down), 1) });
+    INSTALLED.call_once(|| _ = unsafe { SetConsoleCtrlHandler(Some(record_signal), 1) });
     Ok(Vec::new())
 }
 
@@ -81,7 +81,7 @@ pub fn block_all() -> io::Result<()> {
 }
 
 /// The console event handler. The system calls it on a new thread.
-extern "system" fn write_down(event: u32) -> BOOL {
+extern "system" fn record_signal(event: u32) -> BOOL {
     let signal = match event {
         CTRL_C_EVENT => INTERRUPT,
         CTRL_BREAK_EVENT => BREAK,
@@ -129,7 +129,7 @@ impl Signals {
     }
 
     /// Waits for the next signal that cancels a wait. Cancel safe.
-    pub async fn end(&self) -> ReceivedSignal {
+    pub async fn next_terminating(&self) -> ReceivedSignal {
         self.next().await
     }
 }
@@ -138,8 +138,8 @@ impl Signals {
 ///
 /// # Errors
 /// Errors of the operating system.
-pub fn reader(_signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
-    let (runtime, signals) = (crate::os::runtime()?, Signals::open()?);
+pub fn blocking_reader(_signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
+    let (runtime, signals) = (crate::os::new_runtime()?, Signals::open()?);
     Ok(move || runtime.block_on(signals.next()))
 }
 
@@ -156,10 +156,10 @@ pub fn break_own_group() {
 }
 
 /// Does nothing, since Windows has no job control.
-pub fn stop(_group: bool) {}
+pub fn suspend(_whole_group: bool) {}
 
 /// Does nothing: on Windows, the caller receives Ctrl-C itself.
-pub fn die_of_interrupt(_group: bool) {}
+pub fn die_of_interrupt(_whole_group: bool) {}
 
 /// Returns the name of a signal.
 pub fn name(number: i32) -> String {

@@ -305,7 +305,7 @@ impl Session {
             // Monitors detect an expiry themselves, and the other reasons have their own notices.
             if let LossReason::MaxHold | LossReason::Lease(LostWhy::Ended | LostWhy::Store) = reason
             {
-                self.post(notices::of_loss(hold.guards()));
+                self.post(notices::for_loss(hold.guards()));
             }
         }
     }

@@ -5,7 +5,7 @@ use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::{LossReason, abandon_all};
 use crate::os::now;
 use crate::os::peer::{ClientProcess, ProcessState};
-use crate::os::service::state_of;
+use crate::os::service::process_state;
 use leasehold::{Client, Instant, LostWhy};
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl Session {
             let looks = now >= look_at;
             if looks {
                 let was_idle = self.wakes_at.get() == Instant::FAR;
-                match peer.pid.filter(|_| !is_idle).map(state_of) {
+                match peer.pid.filter(|_| !is_idle).map(process_state) {
                     // Only a forked child keeps the connection open. A client of version 1 may have
                     // passed it on deliberately.
                     Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,

@@ -7,9 +7,9 @@ use super::state::ServerState;
 use super::views::{LockPage, Overview, StoreView, Wanted};
 use crate::checkup;
 use crate::output::stderr::print_message;
-use crate::output::stdout::json;
+use crate::output::stdout::to_json;
 use crate::output::view::{self, timestamp};
-use crate::store::revoke::{FOREIGN, revoked_text};
+use crate::store::revoke::{FOREIGN_KEY_MESSAGE, revoked_text};
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::request::Parts;
@@ -224,7 +224,7 @@ async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Ref
         Some((at, text)) if at.elapsed() < FINDINGS_KEPT => text.clone(),
         _ => {
             let checked = server.check_store().await;
-            let text = json(&checked);
+            let text = to_json(&checked);
             // Failures are not cached: the store may have recovered by the next request.
             *known = checked.error.is_none().then(|| (Instant::now(), text.clone()));
             text
@@ -247,7 +247,7 @@ impl ServerState {
         let store = self.store.clone();
         let (sender, checked) = oneshot::channel();
         // A blocking task of the runtime would delay shutdown.
-        thread::spawn(move || sender.send(checkup::checks(&store, true)));
+        thread::spawn(move || sender.send(checkup::run_checks(&store, true)));
         let (mut findings, error) = match checked.await {
             Ok(Ok(findings)) => (findings, None),
             Ok(Err(fault)) => (Vec::new(), Some(fault.message)),
@@ -283,7 +283,7 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
     let names: Vec<String> = holders.iter().map(view::client_text).collect();
     let from = if names.is_empty() { String::new() } else { format!(" from {}", names.join(", ")) };
     let (status, result) = match server.watcher.monitor.revoke(&name, now).await {
-        Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN.into()),
+        Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN_KEY_MESSAGE.into()),
         Ok(revoked) => (StatusCode::OK, revoked_text(revoked, now).into()),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
     };
