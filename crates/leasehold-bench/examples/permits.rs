@@ -10,32 +10,32 @@ async fn main() {
     let [url, kind, seconds]: [String; 3] =
         std::env::args().skip(1).collect::<Vec<_>>().try_into().expect("URL KIND SECONDS");
     let client = Client::connect(&url).await.expect("failed to connect");
-    let both = client.rw_lock("read-write").expect("the name is valid");
+    let rw_lock = client.rw_lock("read-write").expect("the name is valid");
     let locks = match &*kind {
         "semaphore" => vec![client.semaphore("semaphore", 5).expect("the name is valid")],
         // One writer, nine readers.
-        _ => [vec![both.write()], vec![both.read(); 9]].concat(),
+        _ => [vec![rw_lock.write()], vec![rw_lock.read(); 9]].concat(),
     };
     run(&locks, Duration::from_secs(2)).await;
     run(&locks, Duration::from_secs_f64(seconds.parse().expect("seconds"))).await;
 }
 
 /// Each task cycles through `locks`.
-async fn run(locks: &[Mutex], span: Duration) {
-    let end = Instant::now() + span;
+async fn run(locks: &[Mutex], duration: Duration) {
+    let end = Instant::now() + duration;
     let tasks: Vec<_> = (0..16)
-        .map(|first| {
+        .map(|offset| {
             let locks = locks.to_vec();
             tokio::spawn(async move {
                 let mut waits = Vec::new();
-                for number in first.. {
-                    let begun = Instant::now();
-                    if begun >= end {
+                for index in offset.. {
+                    let started = Instant::now();
+                    if started >= end {
                         break;
                     }
-                    let guard = locks[number % locks.len()].acquire().await.expect("acquire");
+                    let guard = locks[index % locks.len()].acquire().await.expect("acquire");
                     guard.release().await.expect("release");
-                    waits.push(begun.elapsed());
+                    waits.push(started.elapsed());
                 }
                 waits
             })
@@ -47,5 +47,5 @@ async fn run(locks: &[Mutex], span: Duration) {
     }
     waits.sort();
     let p99 = waits[waits.len() * 99 / 100].as_secs_f64() * 1e3;
-    println!("{:.0} {p99:.1}", waits.len() as f64 / span.as_secs_f64());
+    println!("{:.0} {p99:.1}", waits.len() as f64 / duration.as_secs_f64());
 }

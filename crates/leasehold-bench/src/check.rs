@@ -3,24 +3,24 @@
 use crate::record::Record;
 
 /// Checks the holds of one lock by all processes. `holds` must be sorted by start time.
-pub fn violations(holds: &[Record]) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut until = 0;
+pub fn find_violations(holds: &[Record]) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut held_until = 0;
     for hold in holds {
-        if hold.start < until {
-            let overlap_us = (until - hold.start).div_ceil(1_000);
-            found.push(format!("two holds overlapped for at least {overlap_us} µs"));
+        if hold.start < held_until {
+            let overlap_us = (held_until - hold.start).div_ceil(1_000);
+            violations.push(format!("two holds overlapped for at least {overlap_us} µs"));
         }
-        until = until.max(hold.end);
+        held_until = held_until.max(hold.end);
     }
     for pair in holds.windows(2) {
         // Contenders without tokens report 0 for every hold.
-        let (before, after) = (pair[0].token, pair[1].token);
-        if (before, after) != (0, 0) && before >= after {
-            found.push(format!("token {after} was granted after {before}"));
+        let (previous, next) = (pair[0].token, pair[1].token);
+        if (previous, next) != (0, 0) && previous >= next {
+            violations.push(format!("token {next} was granted after {previous}"));
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -30,36 +30,36 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     fn hold(start: u64, end: u64, token: u64) -> Record {
-        Record { task: 0, asked: 0, start, end, token }
+        Record { task: 0, queued: 0, start, end, token }
     }
 
     #[test]
-    fn holds_one_after_the_other_with_rising_tokens_pass() {
-        assert!(violations(&[hold(1, 2, 1), hold(2, 3, 2), hold(5, 5, 9)]).is_empty());
-        assert!(violations(&[hold(1, 2, 0), hold(2, 3, 0)]).is_empty());
+    fn sequential_holds_with_increasing_tokens_pass() {
+        assert!(find_violations(&[hold(1, 2, 1), hold(2, 3, 2), hold(5, 5, 9)]).is_empty());
+        assert!(find_violations(&[hold(1, 2, 0), hold(2, 3, 0)]).is_empty());
     }
 
     #[test]
-    fn an_overlap_is_caught_also_with_a_hold_further_back() {
-        assert_eq!(violations(&[hold(1, 3, 1), hold(2, 4, 2)]).len(), 1);
-        assert_eq!(violations(&[hold(1, 9, 1), hold(2, 3, 2), hold(8, 9, 3)]).len(), 2);
+    fn overlap_with_any_earlier_hold_is_detected() {
+        assert_eq!(find_violations(&[hold(1, 3, 1), hold(2, 4, 2)]).len(), 1);
+        assert_eq!(find_violations(&[hold(1, 9, 1), hold(2, 3, 2), hold(8, 9, 3)]).len(), 2);
     }
 
     #[test]
-    fn a_token_that_does_not_rise_is_caught() {
-        assert_eq!(violations(&[hold(1, 2, 7), hold(3, 4, 7)]).len(), 1);
-        assert_eq!(violations(&[hold(1, 2, 7), hold(3, 4, 0)]).len(), 1);
-        assert_eq!(violations(&[hold(1, 2, 7), hold(3, 4, 6)]).len(), 1);
+    fn non_increasing_token_is_detected() {
+        assert_eq!(find_violations(&[hold(1, 2, 7), hold(3, 4, 7)]).len(), 1);
+        assert_eq!(find_violations(&[hold(1, 2, 7), hold(3, 4, 0)]).len(), 1);
+        assert_eq!(find_violations(&[hold(1, 2, 7), hold(3, 4, 6)]).len(), 1);
     }
 
     #[test]
-    fn threads_without_a_lock_are_caught_and_with_one_are_not() {
-        let held = |locked: bool| {
+    fn only_threads_without_lock_are_reported() {
+        let run_threads = |use_lock: bool| {
             let (lock, tokens) = (Arc::new(Mutex::new(())), Arc::new(AtomicU64::new(1)));
             let work = move || {
                 let mut holds = Vec::new();
                 for _ in 0..20 {
-                    let guard = locked.then(|| lock.lock().unwrap());
+                    let guard = use_lock.then(|| lock.lock().unwrap());
                     let (token, start) =
                         (tokens.fetch_add(1, Ordering::SeqCst), crate::clock::now());
                     std::thread::sleep(std::time::Duration::from_millis(1));
@@ -72,9 +72,9 @@ mod tests {
             let mut holds: Vec<Record> =
                 threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
             holds.sort_by_key(|hold| hold.start);
-            violations(&holds)
+            find_violations(&holds)
         };
-        assert!(!held(false).is_empty());
-        assert_eq!(held(true), Vec::<String>::new());
+        assert!(!run_threads(false).is_empty());
+        assert_eq!(run_threads(true), Vec::<String>::new());
     }
 }

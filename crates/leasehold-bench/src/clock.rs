@@ -5,26 +5,26 @@ use std::time::Duration;
 
 /// Nanoseconds since boot.
 pub fn now() -> u64 {
-    nanoseconds(ClockId::Boottime)
+    read_nanos(ClockId::Boottime)
 }
 
 /// The CPU time of this process, in nanoseconds.
-pub fn cpu_used() -> u64 {
-    nanoseconds(ClockId::ProcessCPUTime)
+pub fn cpu_time() -> u64 {
+    read_nanos(ClockId::ProcessCPUTime)
 }
 
 /// The CPU time of this thread, in nanoseconds.
-pub fn thread_cpu_used() -> u64 {
-    nanoseconds(ClockId::ThreadCPUTime)
+pub fn thread_cpu_time() -> u64 {
+    read_nanos(ClockId::ThreadCPUTime)
 }
 
 /// Blocks the thread until `deadline`.
-pub fn sleep_until(at: u64) {
-    std::thread::sleep(Duration::from_nanos(at.saturating_sub(now())));
+pub fn sleep_until(deadline: u64) {
+    std::thread::sleep(Duration::from_nanos(deadline.saturating_sub(now())));
 }
 
-fn nanoseconds(clock: ClockId) -> u64 {
+fn read_nanos(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
-    let part = |value: i64| u64::try_from(value).expect("these clocks are not negative");
-    part(time.tv_sec) * 1_000_000_000 + part(time.tv_nsec)
+    let to_u64 = |value: i64| u64::try_from(value).expect("these clocks are not negative");
+    to_u64(time.tv_sec) * 1_000_000_000 + to_u64(time.tv_nsec)
 }

@@ -2,36 +2,36 @@
 
 use crate::contenders::Kind;
 use crate::placement::Placement::{self, Cross, Same};
-use crate::record::Hold;
-use crate::run::{Outcome, Shape};
+use crate::record::HoldTime;
+use crate::run::{Outcome, Workload};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The value by which a group compares its contenders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Figure {
+pub enum Metric {
     /// Cycles per second.
     Cycles,
     /// Hand-offs per second.
     HandOffs,
     /// The median time from a release to the next grant.
-    Gap,
+    Latency,
 }
 
-impl Figure {
-    pub fn of(self, outcome: &Outcome) -> f64 {
+impl Metric {
+    pub fn value(self, outcome: &Outcome) -> f64 {
         match self {
-            Figure::Cycles => outcome.cycles,
-            Figure::HandOffs => outcome.hand_offs,
-            Figure::Gap => crate::stats::percentile(&outcome.gaps, 0.5) as f64,
+            Metric::Cycles => outcome.cycles,
+            Metric::HandOffs => outcome.hand_offs,
+            Metric::Latency => crate::stats::percentile(&outcome.latencies, 0.5) as f64,
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Figure::Cycles => "cycles/s",
-            Figure::HandOffs => "hand-offs/s",
-            Figure::Gap => "release to grant",
+            Metric::Cycles => "cycles/s",
+            Metric::HandOffs => "hand-offs/s",
+            Metric::Latency => "release to grant",
         }
     }
 }
@@ -41,28 +41,28 @@ impl Figure {
 pub struct Group {
     /// `WORKLOAD/PLACEMENT/SIZE`
     pub name: String,
-    pub figure: Figure,
-    pub shape: Shape,
+    pub metric: Metric,
+    pub workload: Workload,
     /// In the order in which they run. The first is the baseline.
-    pub members: Vec<Kind>,
+    pub contenders: Vec<Kind>,
     /// Multiplies the number of repetitions. Many short alternating runs reveal differences of a
     /// few percent, although two identical single-task processes can differ by 20 %.
     pub rounds: usize,
 }
 
 impl Group {
-    pub fn base(&self) -> Kind {
-        self.members[0]
+    pub fn baseline(&self) -> Kind {
+        self.contenders[0]
     }
 
     /// The name that `--only` is matched against.
-    pub fn member_name(&self, kind: Kind) -> String {
+    pub fn full_name(&self, kind: Kind) -> String {
         format!("{}/{}", self.name, kind.name())
     }
 }
 
-const fn ms(time: u64) -> Duration {
-    Duration::from_millis(time)
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
 }
 
 /// Returns every group, for a full or a quick run.
@@ -74,108 +74,108 @@ pub fn all(quick: bool) -> Vec<Group> {
     for tasks in [2, 16, 64] {
         groups.push(one_key(tasks, quick));
     }
-    groups.push(processes(quick));
-    groups.extend([observed(1, quick), observed(64, quick)]);
+    groups.push(multi_process(quick));
+    groups.extend([with_metrics(1, quick), with_metrics(64, quick)]);
     groups.extend([latency(Cross, quick), latency(Same, quick)]);
     groups
 }
 
-fn shape(placement: Placement, tasks: usize, time: Duration) -> Shape {
-    let warm = (time / 4).min(ms(200));
-    Shape {
+fn workload(placement: Placement, tasks: usize, duration: Duration) -> Workload {
+    let warmup = (duration / 4).min(ms(200));
+    Workload {
         placement,
         processes: 1,
         tasks,
         rival_tasks: None,
         one_key: true,
-        hold: Hold::NONE,
-        warm,
-        time,
+        hold: HoldTime::NONE,
+        warmup,
+        duration,
     }
 }
 
 fn uncontended(placement: Placement, tasks: usize, quick: bool) -> Group {
-    let (time, rounds) = match (quick, tasks) {
+    let (duration, rounds) = match (quick, tasks) {
         (true, _) => (ms(200), 1),
         (false, 1) => (ms(250), 4),
         (false, _) => (ms(700), 1),
     };
     Group {
         name: format!("uncontended/{placement}/{tasks}-tasks"),
-        figure: Figure::Cycles,
-        shape: Shape { one_key: false, ..shape(placement, tasks, time) },
-        members: vec![Kind::Bare, Kind::Ours, Kind::Rslock, Kind::Raw],
+        metric: Metric::Cycles,
+        workload: Workload { one_key: false, ..workload(placement, tasks, duration) },
+        contenders: vec![Kind::Bare, Kind::Ours, Kind::Rslock, Kind::Raw],
         rounds,
     }
 }
 
-fn observed(tasks: usize, quick: bool) -> Group {
-    let (time, rounds) = if quick { (ms(200), 1) } else { (ms(500), 4) };
+fn with_metrics(tasks: usize, quick: bool) -> Group {
+    let (duration, rounds) = if quick { (ms(200), 1) } else { (ms(500), 4) };
     Group {
         name: format!("observed/cross/{tasks}-tasks"),
-        figure: Figure::Cycles,
-        shape: Shape { one_key: false, ..shape(Cross, tasks, time) },
-        members: vec![Kind::Ours, Kind::Observed],
+        metric: Metric::Cycles,
+        workload: Workload { one_key: false, ..workload(Cross, tasks, duration) },
+        contenders: vec![Kind::Ours, Kind::Observed],
         rounds,
     }
 }
 
 fn one_key(tasks: usize, quick: bool) -> Group {
-    let time = if quick { ms(200) } else { ms(600) };
-    let mut members = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursAlone];
+    let duration = if quick { ms(200) } else { ms(600) };
+    let mut contenders = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursAlone];
     if tasks == 16 || !quick {
-        members.extend([Kind::Poll1, Kind::Rslock1]);
+        contenders.extend([Kind::Poll1, Kind::Rslock1]);
     }
     if tasks == 16 {
-        members.extend([Kind::Bare, Kind::Poll10, Kind::Rslock]);
+        contenders.extend([Kind::Bare, Kind::Poll10, Kind::Rslock]);
     }
     let name = format!("one-key/cross/{tasks}-tasks");
-    let shape = shape(Cross, tasks, time);
-    Group { name, figure: Figure::HandOffs, shape, members, rounds: 1 }
+    let workload = workload(Cross, tasks, duration);
+    Group { name, metric: Metric::HandOffs, workload, contenders, rounds: 1 }
 }
 
-fn processes(quick: bool) -> Group {
-    let time = if quick { ms(400) } else { ms(1_000) };
-    let mut members = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursAlone];
+fn multi_process(quick: bool) -> Group {
+    let duration = if quick { ms(400) } else { ms(1_000) };
+    let mut contenders = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursAlone];
     if !quick {
-        members.extend([Kind::Bare, Kind::Poll1, Kind::Rslock1]);
+        contenders.extend([Kind::Bare, Kind::Poll1, Kind::Rslock1]);
     }
     Group {
         name: "one-key/cross/4x16-tasks".into(),
-        figure: Figure::HandOffs,
-        shape: Shape { processes: 4, ..shape(Cross, 16, time) },
-        members,
+        metric: Metric::HandOffs,
+        workload: Workload { processes: 4, ..workload(Cross, 16, duration) },
+        contenders,
         rounds: 1,
     }
 }
 
 fn latency(placement: Placement, quick: bool) -> Group {
-    let (time, hold) = (if quick { ms(300) } else { ms(1_500) }, Hold::ms(1, 20));
-    let mut members = vec![Kind::Blpop, Kind::OursAlone, Kind::Fifo];
+    let (duration, hold) = (if quick { ms(300) } else { ms(1_500) }, HoldTime::ms(1, 20));
+    let mut contenders = vec![Kind::Blpop, Kind::OursAlone, Kind::Fifo];
     if placement == Cross && !quick {
-        members.extend([Kind::Poll1, Kind::Rslock1]);
+        contenders.extend([Kind::Poll1, Kind::Rslock1]);
     }
     Group {
         name: format!("latency/{placement}/2x1-tasks"),
-        figure: Figure::Gap,
-        shape: Shape { processes: 2, hold, ..shape(placement, 1, time) },
-        members,
+        metric: Metric::Latency,
+        workload: Workload { processes: 2, hold, ..workload(placement, 1, duration) },
+        contenders,
         rounds: 1,
     }
 }
 
 /// The outcomes of one group: one per contender and repetition, plus a final run of the baseline.
 #[derive(Clone, Debug)]
-pub struct Measured {
+pub struct GroupRuns {
     pub group: Group,
     pub outcomes: BTreeMap<Kind, Vec<Outcome>>,
 }
 
-impl Measured {
+impl GroupRuns {
     /// Returns the metric of each repetition of `kind`.
-    pub fn figures(&self, kind: Kind, figure: impl Fn(&Outcome) -> f64) -> Vec<f64> {
-        let repeats = if kind == self.group.base() { self.repeats() } else { usize::MAX };
-        self.outcomes.get(&kind).into_iter().flatten().take(repeats).map(figure).collect()
+    pub fn values(&self, kind: Kind, metric: impl Fn(&Outcome) -> f64) -> Vec<f64> {
+        let repeats = if kind == self.group.baseline() { self.repeats() } else { usize::MAX };
+        self.outcomes.get(&kind).into_iter().flatten().take(repeats).map(metric).collect()
     }
 
     /// Returns the ratio of each repetition of `kind` to the adjacent runs of `base`.
@@ -183,20 +183,20 @@ impl Measured {
         &self,
         kind: Kind,
         base: Kind,
-        figure: impl Fn(&Outcome) -> f64 + Copy,
+        metric: impl Fn(&Outcome) -> f64 + Copy,
     ) -> Vec<f64> {
-        let base: Vec<f64> = self.outcomes.get(&base).into_iter().flatten().map(figure).collect();
-        crate::stats::ratios(&self.figures(kind, figure), &base)
+        let base: Vec<f64> = self.outcomes.get(&base).into_iter().flatten().map(metric).collect();
+        crate::stats::ratios(&self.values(kind, metric), &base)
     }
 
     /// Returns the samples of all repetitions of `kind`, sorted.
-    pub fn pooled(&self, kind: Kind, of: impl Fn(&Outcome) -> &Vec<u64>) -> Vec<u64> {
+    pub fn samples(&self, kind: Kind, select: impl Fn(&Outcome) -> &Vec<u64>) -> Vec<u64> {
         let mut all: Vec<u64> = self
             .outcomes
             .get(&kind)
             .into_iter()
             .flatten()
-            .flat_map(|outcome| of(outcome).clone())
+            .flat_map(|outcome| select(outcome).clone())
             .collect();
         all.sort_unstable();
         all
@@ -204,7 +204,7 @@ impl Measured {
 
     /// Returns how often each contender ran, not counting the baseline's final run.
     pub fn repeats(&self) -> usize {
-        let others = self.outcomes.iter().filter(|(kind, _)| **kind != self.group.base());
+        let others = self.outcomes.iter().filter(|(kind, _)| **kind != self.group.baseline());
         others.map(|(_, outcomes)| outcomes.len()).max().unwrap_or(usize::MAX)
     }
 }
@@ -215,20 +215,20 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn names_are_unique_and_each_group_has_a_base_that_it_does_not_repeat() {
+    fn group_names_and_their_contenders_are_unique() {
         for quick in [false, true] {
             let groups = all(quick);
             let names: HashSet<&str> = groups.iter().map(|group| group.name.as_str()).collect();
             assert_eq!(names.len(), groups.len());
             for group in &groups {
-                let members: HashSet<Kind> = group.members.iter().copied().collect();
-                assert_eq!(members.len(), group.members.len(), "{}", group.name);
+                let contenders: HashSet<Kind> = group.contenders.iter().copied().collect();
+                assert_eq!(contenders.len(), group.contenders.len(), "{}", group.name);
             }
         }
     }
 
     #[test]
-    fn what_a_lone_task_does_is_repeated_more_often_than_what_a_crowd_does() {
+    fn single_task_groups_run_more_rounds() {
         let rounds = |name: &str| {
             all(false).iter().find(|group| group.name == name).map(|group| group.rounds)
         };

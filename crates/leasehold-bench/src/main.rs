@@ -4,7 +4,6 @@ mod check;
 mod clock;
 mod contenders;
 mod groups;
-mod keeper;
 mod options;
 mod placement;
 mod plots;
@@ -14,6 +13,7 @@ mod run;
 mod sections;
 mod server;
 mod stats;
+mod step_worker;
 mod suite;
 mod summary;
 mod table;
@@ -21,27 +21,27 @@ mod thresholds;
 mod worker;
 
 use clap::Parser;
-use options::{Fault, Options};
+use options::{Error, Options};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let role = std::env::args().nth(1).unwrap_or_default();
-    let done = match role.as_str() {
-        "worker" => told().and_then(|spec| worker::run(&spec)).map(|()| true),
-        "step-worker" => told().and_then(|spec| keeper::run(&spec)).map(|()| true),
+    let result = match role.as_str() {
+        "worker" => read_spec().and_then(|spec| worker::run(&spec)).map(|()| true),
+        "step-worker" => read_spec().and_then(|spec| step_worker::run(&spec)).map(|()| true),
         _ => suite::run(&Options::parse()),
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(fault) => {
-            eprintln!("leasehold-bench {role}: {fault}");
+        Err(error) => {
+            eprintln!("leasehold-bench {role}: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn told() -> Result<worker::Spec, Fault> {
+fn read_spec() -> Result<worker::Spec, Error> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)

@@ -3,7 +3,7 @@
 use clap::Parser;
 
 /// The error of a failed measurement.
-pub type Fault = Box<dyn std::error::Error + Send + Sync>;
+pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Measures Leasehold against other locks on one private redis-server.
 #[derive(Debug, Parser)]
@@ -37,7 +37,7 @@ impl Options {
     }
 
     /// Returns true if `--only` selects the benchmark `name`.
-    pub fn wants(&self, name: &str) -> bool {
+    pub fn is_selected(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|pattern| name.contains(pattern.as_str()))
     }
 }

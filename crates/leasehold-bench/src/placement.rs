@@ -36,7 +36,7 @@ impl fmt::Display for Placement {
 
 /// Pins every thread of process `pid` to one CPU. New threads and child processes inherit this.
 pub fn pin(pid: u32, cpu: usize) -> io::Result<()> {
-    for thread in threads(pid)? {
+    for thread in thread_ids(pid)? {
         let mut set = CpuSet::new();
         set.set(cpu);
         sched_setaffinity(Pid::from_raw(thread), &set)?;
@@ -45,17 +45,17 @@ pub fn pin(pid: u32, cpu: usize) -> io::Result<()> {
 }
 
 /// Returns the CPU time of all threads of process `pid`, in nanoseconds.
-pub fn cpu_used(pid: u32) -> io::Result<u64> {
-    let mut used = 0;
-    for thread in threads(pid)? {
-        let schedule = fs::read_to_string(format!("/proc/{pid}/task/{thread}/schedstat"))?;
-        let first = schedule.split_whitespace().next().and_then(|text| text.parse::<u64>().ok());
-        used += first.ok_or_else(|| io::Error::other("unexpected format of schedstat"))?;
+pub fn cpu_time(pid: u32) -> io::Result<u64> {
+    let mut total = 0;
+    for thread in thread_ids(pid)? {
+        let schedstat = fs::read_to_string(format!("/proc/{pid}/task/{thread}/schedstat"))?;
+        let nanos = schedstat.split_whitespace().next().and_then(|text| text.parse::<u64>().ok());
+        total += nanos.ok_or_else(|| io::Error::other("unexpected format of schedstat"))?;
     }
-    Ok(used)
+    Ok(total)
 }
 
-fn threads(pid: u32) -> io::Result<Vec<i32>> {
+fn thread_ids(pid: u32) -> io::Result<Vec<i32>> {
     let entries = fs::read_dir(format!("/proc/{pid}/task"))?;
     Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
 }

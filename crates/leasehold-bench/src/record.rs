@@ -1,8 +1,8 @@
 //! The loop that acquires and releases a lock during a run, and its record of each hold.
 
-use crate::Fault;
+use crate::Error;
 use crate::clock;
-use crate::contenders::Seat;
+use crate::contenders::Locker;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +14,7 @@ pub struct Record {
     /// The index of the task in its process.
     pub task: u64,
     /// Before the request.
-    pub asked: u64,
+    pub queued: u64,
     /// After the grant.
     pub start: u64,
     /// Before the release.
@@ -23,57 +23,57 @@ pub struct Record {
     pub token: u64,
 }
 
-const SIZE: usize = 40;
+const RECORD_SIZE: usize = 40;
 
 impl Record {
     fn fields(&self) -> [u64; 5] {
-        [self.task, self.asked, self.start, self.end, self.token]
+        [self.task, self.queued, self.start, self.end, self.token]
     }
 
-    fn read(bytes: &[u8]) -> Record {
-        let field = |at: usize| {
+    fn from_bytes(bytes: &[u8]) -> Record {
+        let field = |index: usize| {
             u64::from_le_bytes(
-                bytes[at * 8..at * 8 + 8].try_into().expect("a field has eight bytes"),
+                bytes[index * 8..index * 8 + 8].try_into().expect("a field has eight bytes"),
             )
         };
-        Record { task: field(0), asked: field(1), start: field(2), end: field(3), token: field(4) }
+        Record { task: field(0), queued: field(1), start: field(2), end: field(3), token: field(4) }
     }
 }
 
 /// Writes `records` in the binary format that [`read`] expects.
-pub fn write(records: &[Record], to: &mut impl Write) -> io::Result<()> {
+pub fn write(records: &[Record], writer: &mut impl Write) -> io::Result<()> {
     let bytes: Vec<u8> =
         records.iter().flat_map(Record::fields).flat_map(u64::to_le_bytes).collect();
-    to.write_all(&bytes)
+    writer.write_all(&bytes)
 }
 
 /// Reads `count` records.
-pub fn read(count: usize, from: &mut impl Read) -> io::Result<Vec<Record>> {
-    let mut bytes = vec![0; count * SIZE];
-    from.read_exact(&mut bytes)?;
-    Ok(bytes.chunks(SIZE).map(Record::read).collect())
+pub fn read(count: usize, reader: &mut impl Read) -> io::Result<Vec<Record>> {
+    let mut bytes = vec![0; count * RECORD_SIZE];
+    reader.read_exact(&mut bytes)?;
+    Ok(bytes.chunks(RECORD_SIZE).map(Record::from_bytes).collect())
 }
 
 /// How long a lock is held: uniformly distributed between the two bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct HoldTime {
     pub least_us: u64,
     pub most_us: u64,
 }
 
-impl Hold {
-    pub const NONE: Hold = Hold { least_us: 0, most_us: 0 };
+impl HoldTime {
+    pub const NONE: HoldTime = HoldTime { least_us: 0, most_us: 0 };
 
-    pub const fn ms(least: u64, most: u64) -> Hold {
-        Hold { least_us: least * 1_000, most_us: most * 1_000 }
+    pub const fn ms(min: u64, max: u64) -> HoldTime {
+        HoldTime { least_us: min * 1_000, most_us: max * 1_000 }
     }
 
-    fn draw(self, chance: &mut u64) -> Duration {
+    fn sample(self, rng: &mut u64) -> Duration {
         // xorshift, for every contender: good enough to keep polls and holds out of phase.
-        *chance ^= *chance << 13;
-        *chance ^= *chance >> 7;
-        *chance ^= *chance << 17;
-        Duration::from_micros(self.least_us + *chance % (self.most_us - self.least_us + 1))
+        *rng ^= *rng << 13;
+        *rng ^= *rng >> 7;
+        *rng ^= *rng << 17;
+        Duration::from_micros(self.least_us + *rng % (self.most_us - self.least_us + 1))
     }
 }
 
@@ -86,42 +86,47 @@ pub struct Plan {
     pub from: u64,
     /// When the measurement ends. No task requests the lock after that.
     pub end: u64,
-    pub hold: Hold,
+    pub hold: HoldTime,
 }
 
 /// The records of one task. They are shared, so that they are not lost if the task hangs.
-pub type Notes = Arc<Mutex<Vec<Record>>>;
+pub type RecordLog = Arc<Mutex<Vec<Record>>>;
 
 /// Acquires and releases one lock until the plan ends.
-pub async fn turns<S: Seat>(task: u64, mut seat: S, plan: Plan, notes: Notes) -> Result<(), Fault> {
-    let mut chance = 0x9e37_79b9_7f4a_7c15 ^ (task + 1) << 20 ^ u64::from(std::process::id());
-    pause(S::BLOCKS, Duration::from_nanos(plan.start.saturating_sub(clock::now()))).await;
+pub async fn run_task<S: Locker>(
+    task: u64,
+    mut lock: S,
+    plan: Plan,
+    log: RecordLog,
+) -> Result<(), Error> {
+    let mut rng = 0x9e37_79b9_7f4a_7c15 ^ (task + 1) << 20 ^ u64::from(std::process::id());
+    sleep(S::IS_BLOCKING, Duration::from_nanos(plan.start.saturating_sub(clock::now()))).await;
     loop {
-        let asked = clock::now();
-        if asked >= plan.end {
+        let queued = clock::now();
+        if queued >= plan.end {
             return Ok(());
         }
-        let token = seat.acquire().await?;
+        let token = lock.acquire().await?;
         let start = clock::now();
-        pause(S::BLOCKS, plan.hold.draw(&mut chance)).await;
+        sleep(S::IS_BLOCKING, plan.hold.sample(&mut rng)).await;
         let end = clock::now();
         // Record before the release, so that a hold counts even if its release never completes.
-        notes.lock().unwrap_or_else(PoisonError::into_inner).push(Record {
+        log.lock().unwrap_or_else(PoisonError::into_inner).push(Record {
             task,
-            asked,
+            queued,
             start,
             end,
             token,
         });
-        seat.release().await?;
+        lock.release().await?;
     }
 }
 
-async fn pause(blocks: bool, time: Duration) {
-    match (time.is_zero(), blocks) {
+async fn sleep(is_blocking: bool, duration: Duration) {
+    match (duration.is_zero(), is_blocking) {
         (true, _) => {}
-        (false, true) => std::thread::sleep(time),
-        (false, false) => tokio::time::sleep(time).await,
+        (false, true) => std::thread::sleep(duration),
+        (false, false) => tokio::time::sleep(duration).await,
     }
 }
 
@@ -130,9 +135,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_read_as_they_were_written() {
+    fn records_round_trip() {
         let records: Vec<Record> = (0..5)
-            .map(|n| Record { task: n, asked: 1, start: 2, end: u64::MAX, token: n << 50 })
+            .map(|n| Record { task: n, queued: 1, start: 2, end: u64::MAX, token: n << 50 })
             .collect();
         let mut bytes = Vec::new();
         write(&records, &mut bytes).unwrap();
@@ -142,15 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn holds_are_drawn_between_their_bounds() {
-        let mut chance = 1;
-        let drawn: Vec<Duration> = (0..1_000).map(|_| Hold::ms(1, 20).draw(&mut chance)).collect();
+    fn hold_times_are_sampled_within_bounds() {
+        let mut rng = 1;
+        let samples: Vec<Duration> =
+            (0..1_000).map(|_| HoldTime::ms(1, 20).sample(&mut rng)).collect();
 
-        assert!(drawn.iter().all(|time| (1..=20).contains(&time.as_millis())));
+        assert!(samples.iter().all(|time| (1..=20).contains(&time.as_millis())));
         assert!(
-            drawn.iter().max().unwrap().as_millis() > 15
-                && drawn.iter().min().unwrap().as_millis() < 5
+            samples.iter().max().unwrap().as_millis() > 15
+                && samples.iter().min().unwrap().as_millis() < 5
         );
-        assert!(Hold::NONE.draw(&mut chance).is_zero());
+        assert!(HoldTime::NONE.sample(&mut rng).is_zero());
     }
 }

@@ -1,11 +1,11 @@
 //! The benchmark page that a full run writes: all results, the test system, and the contenders.
 
 use crate::contenders::Kind;
-use crate::groups::{Figure, Measured};
+use crate::groups::{GroupRuns, Metric};
 use crate::server::Server;
 use crate::stats::spread;
 use crate::suite::Results;
-use crate::{Fault, Options, plots, summary, table, thresholds};
+use crate::{Error, Options, plots, summary, table, thresholds};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -16,30 +16,30 @@ pub fn write(
     server: &mut Server,
     options: &Options,
     folder: &Path,
-) -> Result<(), Fault> {
-    let pictures = plots::draw(results, &folder.join("benchmarks"))?;
-    let mut text = String::from(HEAD) + &summary::render(results) + METHOD;
-    text += &machine(server, options)?;
+) -> Result<(), Error> {
+    let images = plots::draw(results, &folder.join("benchmarks"))?;
+    let mut text = String::from(HEADER) + &summary::render(results) + METHOD;
+    text += &render_environment(server, options)?;
     text += "\n## Contenders\n\n";
-    text += &contenders();
-    text += &client_cost(results);
-    for (heading, figure) in FIGURES {
-        let groups: Vec<&Measured> =
-            results.groups.iter().filter(|measured| measured.group.figure == figure).collect();
+    text += &render_contenders();
+    text += &render_client_cost(results);
+    for (heading, metric) in METRICS {
+        let groups: Vec<&GroupRuns> =
+            results.groups.iter().filter(|runs| runs.group.metric == metric).collect();
         if !groups.is_empty() {
             text += &format!("\n## {heading}\n");
-            groups.iter().for_each(|measured| text += &group(measured));
+            groups.iter().for_each(|runs| text += &render_group(runs));
         }
     }
-    for (file, what) in pictures {
-        text += &format!("\n![{what}](benchmarks/{file})\n");
+    for (file, title) in images {
+        text += &format!("\n![{title}](benchmarks/{file})\n");
     }
     text += "\n## Other measurements\n";
     for section in &results.sections {
         text += &format!(
             "\n### {}\n\n{}\n\n{}",
             section.name,
-            section.about,
+            section.intro,
             table::render(&section.rows)
         );
     }
@@ -49,13 +49,13 @@ pub fn write(
     Ok(())
 }
 
-const FIGURES: [(&str, Figure); 3] = [
-    ("Uncontended: each task its own lock", Figure::Cycles),
-    ("Contended: all tasks one lock", Figure::HandOffs),
-    ("From a release to the next grant", Figure::Gap),
+const METRICS: [(&str, Metric); 3] = [
+    ("Uncontended: each task its own lock", Metric::Cycles),
+    ("Contended: all tasks one lock", Metric::HandOffs),
+    ("From a release to the next grant", Metric::Latency),
 ];
 
-const HEAD: &str = "# Benchmarks
+const HEADER: &str = "# Benchmarks
 
 <!-- Written by `cargo xtask bench`; a change by hand is lost at the next run. -->
 
@@ -89,9 +89,9 @@ hold for this machine only. The benchmark exits with code 1 if two holds of a lo
 - A *hand-off* is a grant to another task than the previous holder. Tasks release at once, unless stated otherwise.
 ";
 
-fn machine(server: &mut Server, options: &Options) -> Result<String, Fault> {
-    let said = |program: &str, arguments: &[&str]| -> Result<String, Fault> {
-        let output = Command::new(program).args(arguments).output()?;
+fn render_environment(server: &mut Server, options: &Options) -> Result<String, Error> {
+    let stdout_of = |program: &str, args: &[&str]| -> Result<String, Error> {
+        let output = Command::new(program).args(args).output()?;
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let cpus = fs::read_to_string("/proc/cpuinfo")?;
@@ -103,19 +103,19 @@ fn machine(server: &mut Server, options: &Options) -> Result<String, Fault> {
     let count = cpus.lines().filter(|line| line.starts_with("processor")).count();
     let versions = ["redis", "rslock", "tokio"].map(|name| format!("`{name}` {}", version(name)));
     let rows = [
-        ["date", &said("date", &["-u", "+%F"])?],
-        ["machine", &format!("{count} × {model}, Linux {}", said("uname", &["-r"])?)],
+        ["date", &stdout_of("date", &["-u", "+%F"])?],
+        ["machine", &format!("{count} × {model}, Linux {}", stdout_of("uname", &["-r"])?)],
         ["server", &format!("redis-server {}", server.info("server", "redis_version")?)],
         [
             "library",
             &format!(
                 "leasehold {}, {}",
                 env!("CARGO_PKG_VERSION"),
-                said("git", &["rev-parse", "--short", "HEAD"])?
+                stdout_of("git", &["rev-parse", "--short", "HEAD"])?
             ),
         ],
         ["crates", &versions.join(", ")],
-        ["build", &format!("profile `{}`, for all contenders alike", profile()?)],
+        ["build", &format!("profile `{}`, for all contenders alike", build_profile()?)],
         [
             "repetitions",
             &format!("{} of each contender, unless stated otherwise", options.repeats()),
@@ -130,11 +130,11 @@ fn machine(server: &mut Server, options: &Options) -> Result<String, Fault> {
     ];
     Ok(rows
         .iter()
-        .fold(String::from("\n"), |text, [what, which]| text + &format!("- {what}: {which}\n")))
+        .fold(String::from("\n"), |text, [label, value]| text + &format!("- {label}: {value}\n")))
 }
 
 /// Cargo names the directory of the binary after the build profile.
-fn profile() -> Result<String, Fault> {
+fn build_profile() -> Result<String, Error> {
     let program = std::env::current_exe()?;
     let folder = program.parent().and_then(Path::file_name).ok_or("the binary has no directory")?;
     Ok(folder.to_string_lossy().into_owned())
@@ -142,8 +142,8 @@ fn profile() -> Result<String, Fault> {
 
 /// Reads a dependency's version from `Cargo.lock` in the working directory.
 fn version(name: &str) -> String {
-    let lock = std::fs::read_to_string("Cargo.lock").unwrap_or_default();
-    let entry = lock
+    let lock_file = std::fs::read_to_string("Cargo.lock").unwrap_or_default();
+    let entry = lock_file
         .split("[[package]]")
         .find(|entry| entry.contains(&format!("name = \"{name}\"\n")))
         .unwrap_or_default();
@@ -155,56 +155,55 @@ fn version(name: &str) -> String {
         .to_owned()
 }
 
-fn contenders() -> String {
-    Kind::ALL.iter().map(|kind| format!("- **{kind}**: {}.\n", kind.meaning())).collect()
+fn render_contenders() -> String {
+    Kind::ALL.iter().map(|kind| format!("- **{kind}**: {}.\n", kind.description())).collect()
 }
 
 /// Shows the overhead of the `redis` crate: `bare` and `raw` send the same commands.
-fn client_cost(results: &Results) -> String {
-    let mut parts = Vec::new();
-    for measured in results.groups.iter().filter(|measured| measured.group.figure == Figure::Cycles)
-    {
-        let median = |kind: Kind, of: fn(&crate::run::Outcome) -> f64| {
-            spread(&measured.figures(kind, of)).map(|seen| seen.median)
+fn render_client_cost(results: &Results) -> String {
+    let mut body = Vec::new();
+    for runs in results.groups.iter().filter(|runs| runs.group.metric == Metric::Cycles) {
+        let median = |kind: Kind, metric: fn(&crate::run::Outcome) -> f64| {
+            spread(&runs.values(kind, metric)).map(|stats| stats.median)
         };
         let cpu = |kind: Kind| median(kind, |outcome| outcome.client_cpu * 100.0);
         if let (Some(bare), Some(raw), Some(ours)) =
             (cpu(Kind::Bare), cpu(Kind::Raw), cpu(Kind::Ours))
         {
-            let [bare, raw, ours] = [bare, raw, ours].map(table::short);
-            let (placement, tasks) = (measured.group.shape.placement, measured.group.shape.tasks);
-            parts.push(vec![format!("{placement}, {tasks} tasks"), raw, bare, ours]);
+            let [bare, raw, ours] = [bare, raw, ours].map(table::number);
+            let (placement, tasks) = (runs.group.workload.placement, runs.group.workload.tasks);
+            body.push(vec![format!("{placement}, {tasks} tasks"), raw, bare, ours]);
         }
     }
-    if parts.is_empty() {
+    if body.is_empty() {
         return String::new();
     }
     let header =
         ["client CPU per cycle, µs", "raw cycle", "bare: with the crate and tokio", "ours"]
             .map(str::to_owned)
             .to_vec();
-    let rows = [vec![header], parts].concat();
+    let rows = [vec![header], body].concat();
     format!(
         "\nThe CPU cost of the client library, compared with hand-written commands:\n\n{}",
         table::render(&rows)
     )
 }
 
-fn group(measured: &Measured) -> String {
-    let repeated = match measured.group.rounds {
+fn render_group(runs: &GroupRuns) -> String {
+    let repeats_note = match runs.group.rounds {
         1 => String::new(),
-        _ => format!("{} repetitions.\n\n", measured.repeats()),
+        _ => format!("{} repetitions.\n\n", runs.repeats()),
     };
-    let text = table::group(measured);
+    let text = table::group(runs);
     let (name, table) = text.trim_start().split_once('\n').unwrap_or_default();
-    let hold = measured.group.shape.hold;
-    let held = match hold.most_us {
+    let hold = runs.group.workload.hold;
+    let hold_note = match hold.most_us {
         0 => String::new(),
-        most => format!(
+        max_us => format!(
             "Holds of {} to {} ms, uniformly distributed; two processes of one task each.\n\n",
             hold.least_us / 1_000,
-            most / 1_000
+            max_us / 1_000
         ),
     };
-    format!("\n### {name}\n\n{repeated}{held}{table}")
+    format!("\n### {name}\n\n{repeats_note}{hold_note}{table}")
 }

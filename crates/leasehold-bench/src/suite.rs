@@ -1,13 +1,13 @@
 //! Runs the selected groups and sections one after another, and prints the results.
 
 use crate::contenders::Kind;
-use crate::groups::{self, Group, Measured};
+use crate::groups::{self, Group, GroupRuns};
 use crate::run::{Outcome, run as run_once};
 use crate::sections;
 use crate::server::Server;
 use crate::table::Section;
 use crate::thresholds::{self, Check};
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Instant;
@@ -15,44 +15,44 @@ use std::time::Instant;
 /// Everything that was measured.
 #[derive(Clone, Debug, Default)]
 pub struct Results {
-    pub groups: Vec<Measured>,
+    pub groups: Vec<GroupRuns>,
     pub sections: Vec<Section>,
 }
 
 impl Results {
     pub fn checks(&self) -> Vec<Check> {
         let sections = self.sections.iter().flat_map(|section| section.checks.clone());
-        self.groups.iter().flat_map(thresholds::of).chain(sections).collect()
+        self.groups.iter().flat_map(thresholds::check_group).chain(sections).collect()
     }
 
     fn violations(&self) -> Vec<String> {
         let sections = self.sections.iter().flat_map(|section| section.violations.clone());
-        self.groups.iter().flat_map(broken).chain(sections).collect()
+        self.groups.iter().flat_map(summarize_violations).chain(sections).collect()
     }
 }
 
-struct Took(Instant);
+struct Stopwatch(Instant);
 
-impl Took {
-    fn start(name: &str) -> Took {
+impl Stopwatch {
+    fn start(name: &str) -> Stopwatch {
         eprintln!("measuring {name}");
-        Took(Instant::now())
+        Stopwatch(Instant::now())
     }
 }
 
-impl fmt::Display for Took {
+impl fmt::Display for Stopwatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "took {:.1} s", self.0.elapsed().as_secs_f64())
     }
 }
 
 /// Runs the benchmarks that `options` select. Returns true if no run had a safety violation.
-pub fn run(options: &Options) -> Result<bool, Fault> {
-    let groups = wanted(options);
-    let sections = sections::ALL.iter().filter(|(name, _)| options.wants(name));
+pub fn run(options: &Options) -> Result<bool, Error> {
+    let groups = selected_groups(options);
+    let sections = sections::ALL.iter().filter(|(name, _)| options.is_selected(name));
     if options.list {
         for group in &groups {
-            group.members.iter().for_each(|kind| println!("{}", group.member_name(*kind)));
+            group.contenders.iter().for_each(|kind| println!("{}", group.full_name(*kind)));
         }
         sections.for_each(|(name, _)| println!("{name}"));
         return Ok(true);
@@ -60,15 +60,15 @@ pub fn run(options: &Options) -> Result<bool, Fault> {
     let mut server = Server::start()?;
     let mut results = Results::default();
     for group in groups {
-        let took = Took::start(&group.name);
-        let measured = measure(&mut server, group, options)?;
-        print!("{}{took}", table::group(&measured));
-        results.groups.push(measured);
+        let stopwatch = Stopwatch::start(&group.name);
+        let runs = measure_group(&mut server, group, options)?;
+        print!("{}{stopwatch}", table::group(&runs));
+        results.groups.push(runs);
     }
     for (name, measure) in sections {
-        let took = Took::start(name);
-        let section = measure(&mut server, options).map_err(|fault| format!("{name}: {fault}"))?;
-        print!("{}{took}", table::section(&section));
+        let stopwatch = Stopwatch::start(name);
+        let section = measure(&mut server, options).map_err(|error| format!("{name}: {error}"))?;
+        print!("{}{stopwatch}", table::section(&section));
         results.sections.push(section);
     }
     let checks = results.checks();
@@ -85,49 +85,45 @@ pub fn run(options: &Options) -> Result<bool, Fault> {
 }
 
 /// Returns the groups with their selected contenders. A selected group always keeps its baseline.
-fn wanted(options: &Options) -> Vec<Group> {
+fn selected_groups(options: &Options) -> Vec<Group> {
     let mut groups = groups::all(options.quick);
     for group in &mut groups {
         let name = group.name.clone();
-        let wants = |kind: Kind| options.wants(&format!("{name}/{}", kind.name()));
-        let base = group.base();
-        if group.members.iter().any(|kind| wants(*kind)) {
-            group.members.retain(|kind| *kind == base || wants(*kind));
+        let selected = |kind: Kind| options.is_selected(&format!("{name}/{}", kind.name()));
+        let baseline = group.baseline();
+        if group.contenders.iter().any(|kind| selected(*kind)) {
+            group.contenders.retain(|kind| *kind == baseline || selected(*kind));
         } else {
-            group.members.clear();
+            group.contenders.clear();
         }
         if !cfg!(feature = "rivals") {
-            group.members.retain(|kind| !matches!(kind, Kind::Rslock | Kind::Rslock1));
+            group.contenders.retain(|kind| !matches!(kind, Kind::Rslock | Kind::Rslock1));
         }
     }
-    groups.retain(|group| !group.members.is_empty());
+    groups.retain(|group| !group.contenders.is_empty());
     groups
 }
 
-fn measure(server: &mut Server, group: Group, options: &Options) -> Result<Measured, Fault> {
+fn measure_group(server: &mut Server, group: Group, options: &Options) -> Result<GroupRuns, Error> {
     let repeats = options.repeats() * group.rounds;
     let mut outcomes: BTreeMap<Kind, Vec<Outcome>> = BTreeMap::new();
-    let turns = (0..repeats).flat_map(|_| group.members.clone()).chain([group.base()]);
-    for kind in turns {
-        let outcome = run_once(server, kind, &group.shape, options);
-        let outcome = outcome.map_err(|fault| format!("{}: {fault}", group.member_name(kind)))?;
+    let schedule = (0..repeats).flat_map(|_| group.contenders.clone()).chain([group.baseline()]);
+    for kind in schedule {
+        let outcome = run_once(server, kind, &group.workload, options);
+        let outcome = outcome.map_err(|error| format!("{}: {error}", group.full_name(kind)))?;
         outcomes.entry(kind).or_default().push(outcome);
     }
-    Ok(Measured { group, outcomes })
+    Ok(GroupRuns { group, outcomes })
 }
 
 /// Returns one line per contender with violations: its name, the first violation, and the count.
-fn broken(measured: &Measured) -> Vec<String> {
-    let mut found = Vec::new();
-    for (kind, outcomes) in &measured.outcomes {
+fn summarize_violations(runs: &GroupRuns) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (kind, outcomes) in &runs.outcomes {
         let all: Vec<&String> = outcomes.iter().flat_map(|outcome| &outcome.violations).collect();
         if let Some(first) = all.first() {
-            found.push(format!(
-                "{}: {first} ({} in all)",
-                measured.group.member_name(*kind),
-                all.len()
-            ));
+            lines.push(format!("{}: {first} ({} in all)", runs.group.full_name(*kind), all.len()));
         }
     }
-    found
+    lines
 }

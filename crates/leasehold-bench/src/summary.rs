@@ -11,7 +11,7 @@ The [client benchmarks](../internals/client-benchmarks.md) compare Java with Red
 ";
 
 /// The workloads on one Redis server: the group, its description, and the peer.
-const ON_REDIS: [(&str, &str, Kind); 6] = [
+const REDIS_WORKLOADS: [(&str, &str, Kind); 6] = [
     ("uncontended/cross/1-tasks", "1 task, no contention", Kind::Rslock),
     ("uncontended/cross/16-tasks", "16 tasks, each with its own lock", Kind::Rslock),
     ("uncontended/cross/64-tasks", "64 tasks, each with its own lock", Kind::Rslock),
@@ -29,17 +29,17 @@ struct Comparison {
 /// Returns the text that follows the page's title.
 pub fn render(results: &Results) -> String {
     let stores = results.sections.iter().filter(|section| section.name == "stores/cross");
-    let all = on_redis(results).chain(stores.flat_map(on_other_stores));
+    let all = compare_on_redis(results).chain(stores.flat_map(compare_on_other_stores));
     let (faster, slower): (Vec<_>, Vec<_>) = all.partition(|it| it.ratio >= 1.0);
-    INTRODUCTION.to_owned() + &listed("faster", faster) + &listed("slower", slower)
+    INTRODUCTION.to_owned() + &render_table("faster", faster) + &render_table("slower", slower)
 }
 
-fn on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
-    ON_REDIS.into_iter().filter_map(|(name, workload, peer)| {
-        let measured = results.groups.iter().find(|measured| measured.group.name == name)?;
+fn compare_on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
+    REDIS_WORKLOADS.into_iter().filter_map(|(name, workload, peer)| {
+        let runs = results.groups.iter().find(|runs| runs.group.name == name)?;
         let median = |kind| {
-            let figures = measured.figures(kind, |outcome| measured.group.figure.of(outcome));
-            spread(&figures).map(|seen| seen.median)
+            let values = runs.values(kind, |outcome| runs.group.metric.value(outcome));
+            spread(&values).map(|stats| stats.median)
         };
         let ratio = median(Kind::Ours)? / median(peer)?;
         let peer = match peer {
@@ -51,7 +51,7 @@ fn on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
     })
 }
 
-fn on_other_stores(section: &Section) -> impl Iterator<Item = Comparison> {
+fn compare_on_other_stores(section: &Section) -> impl Iterator<Item = Comparison> {
     section.rows.iter().skip(1).filter_map(|row| {
         let [store, native, _, ratio, ..] = &row[..] else { return None };
         let ratio = ratio.split(' ').next()?.parse().ok()?;
@@ -60,12 +60,12 @@ fn on_other_stores(section: &Section) -> impl Iterator<Item = Comparison> {
     })
 }
 
-fn listed(verdict: &str, comparisons: Vec<Comparison>) -> String {
+fn render_table(verdict: &str, comparisons: Vec<Comparison>) -> String {
     if comparisons.is_empty() {
         return String::new();
     }
     let mut rows = vec![["workload", "peer", "ratio"].map(str::to_owned).to_vec()];
-    let row = |it: Comparison| vec![it.workload, it.peer, format!("{} ×", table::short(it.ratio))];
+    let row = |c: Comparison| vec![c.workload, c.peer, format!("{} ×", table::number(c.ratio))];
     rows.extend(comparisons.into_iter().map(row));
     format!("\n## Where Leasehold is {verdict}\n\n{}", table::render(&rows))
 }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_listed_under_the_heading_that_its_ratio_earns() {
+    fn peer_is_listed_as_faster_or_slower_by_ratio() {
         let rows = [
             ["store", "native lock", "cycles/s", "× native"],
             ["etcd", "lock service", "1 450", "0.89 (0.77–1.10)"],

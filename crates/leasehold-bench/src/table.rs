@@ -1,7 +1,7 @@
 //! Markdown tables, for both the terminal and the benchmark page.
 
 use crate::contenders::Kind;
-use crate::groups::{Figure, Measured};
+use crate::groups::{GroupRuns, Metric};
 use crate::stats::{Spread, percentile, spread};
 use crate::thresholds::Check;
 
@@ -17,14 +17,14 @@ pub fn render(rows: &[Vec<String>]) -> String {
     };
     let widths: Vec<usize> = (0..columns).map(|column| width(column).max(3)).collect();
     let mut text = String::new();
-    for (at, row) in rows.iter().enumerate() {
+    for (index, row) in rows.iter().enumerate() {
         let cells = widths.iter().enumerate().map(|(column, width)| {
             let cell = row.get(column).map_or("", String::as_str);
             let pad = " ".repeat(width - cell.chars().count());
             if column == 0 { format!("{cell}{pad}") } else { format!("{pad}{cell}") }
         });
         text += &format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
-        if at == 0 {
+        if index == 0 {
             let rules = widths.iter().enumerate().map(|(column, width)| match column {
                 0 => "-".repeat(*width),
                 _ => format!("{}:", "-".repeat(width - 1)),
@@ -38,20 +38,20 @@ pub fn render(rows: &[Vec<String>]) -> String {
 /// Formats the median and the range of `values`, as in `1.23 (0.98–1.40)`.
 pub fn ratio(values: &[f64]) -> String {
     match spread(values) {
-        Some(Spread { median, least, most }) => format!("{median:.2} ({least:.2}–{most:.2})"),
+        Some(Spread { median, min, max }) => format!("{median:.2} ({min:.2}–{max:.2})"),
         None => "–".into(),
     }
 }
 
 /// Formats the median of `values`, with a suitable number of digits.
 pub fn median(values: &[f64]) -> String {
-    spread(values).map_or("–".into(), |spread| short(spread.median))
+    spread(values).map_or("–".into(), |spread| number(spread.median))
 }
 
 /// Formats `value` with about three significant digits, and spaces between thousands.
-pub fn short(value: f64) -> String {
+pub fn number(value: f64) -> String {
     match value.abs() {
-        size if size >= 1_000.0 => {
+        abs if abs >= 1_000.0 => {
             let digits = format!("{value:.0}");
             let head = digits.len() % 3;
             let groups = digits.as_bytes()[head..]
@@ -60,9 +60,9 @@ pub fn short(value: f64) -> String {
             let head = Some(digits[..head].to_owned()).filter(|head| !head.is_empty());
             head.into_iter().chain(groups).collect::<Vec<_>>().join(" ")
         }
-        size if size >= 100.0 => format!("{value:.0}"),
-        size if size >= 10.0 => format!("{value:.1}"),
-        size if size >= 0.1 || size == 0.0 => format!("{value:.2}"),
+        abs if abs >= 100.0 => format!("{value:.0}"),
+        abs if abs >= 10.0 => format!("{value:.1}"),
+        abs if abs >= 0.1 || abs == 0.0 => format!("{value:.2}"),
         _ => format!("{value:.3}"),
     }
 }
@@ -71,17 +71,17 @@ pub fn short(value: f64) -> String {
 pub fn time(nanoseconds: f64) -> String {
     match nanoseconds {
         ns if !ns.is_finite() => "–".into(),
-        ns if ns < 1e6 => format!("{} µs", short(ns / 1e3)),
-        ns if ns < 1e9 => format!("{} ms", short(ns / 1e6)),
-        ns => format!("{} s", short(ns / 1e9)),
+        ns if ns < 1e6 => format!("{} µs", number(ns / 1e3)),
+        ns if ns < 1e9 => format!("{} ms", number(ns / 1e6)),
+        ns => format!("{} s", number(ns / 1e9)),
     }
 }
 
 /// Renders a group: its name and its table.
-pub fn group(measured: &Measured) -> String {
-    let group = &measured.group;
+pub fn group(runs: &GroupRuns) -> String {
+    let group = &runs.group;
     let mut header =
-        vec!["contender".to_owned(), group.figure.name().into(), format!("× {}", group.base())];
+        vec!["contender".to_owned(), group.metric.name().into(), format!("× {}", group.baseline())];
     let mut columns = vec![
         "wait p50",
         "p99",
@@ -91,52 +91,52 @@ pub fn group(measured: &Measured) -> String {
         "requests/cycle",
         "server reads/cycle",
     ];
-    if group.shape.one_key {
+    if group.workload.one_key {
         columns.extend(["Jain", "starved"]);
     }
-    if group.figure == Figure::Gap {
+    if group.metric == Metric::Latency {
         columns.insert(0, "p99 of it");
     }
     header.extend(columns.into_iter().map(str::to_owned));
     let mut rows = vec![header];
-    rows.extend(group.members.iter().map(|kind| row(measured, *kind)));
+    rows.extend(group.contenders.iter().map(|kind| row(runs, *kind)));
     format!("\n{}\n{}", group.name, render(&rows))
 }
 
 /// Formats a section: its name, its description and its table.
 pub fn section(section: &Section) -> String {
-    format!("\n{}: {}\n{}", section.name, section.about, render(&section.rows))
+    format!("\n{}: {}\n{}", section.name, section.intro, render(&section.rows))
 }
 
-fn row(measured: &Measured, kind: Kind) -> Vec<String> {
-    let group = &measured.group;
-    let figure = group.figure;
-    let values = measured.figures(kind, |outcome| figure.of(outcome));
-    let times = |part: f64| {
-        spread(&measured.figures(kind, |outcome| outcome.wait(part)))
+fn row(runs: &GroupRuns, kind: Kind) -> Vec<String> {
+    let group = &runs.group;
+    let metric = group.metric;
+    let values = runs.values(kind, |outcome| metric.value(outcome));
+    let wait = |quantile: f64| {
+        spread(&runs.values(kind, |outcome| outcome.wait_percentile(quantile)))
             .map_or("–".into(), |s| time(s.median))
     };
-    let main = match figure {
-        Figure::Gap => spread(&values).map_or("–".into(), |spread| time(spread.median)),
+    let value = match metric {
+        Metric::Latency => spread(&values).map_or("–".into(), |spread| time(spread.median)),
         _ => median(&values),
     };
-    let mut row = vec![kind.name().to_owned(), main];
-    row.push(match kind == group.base() {
+    let mut row = vec![kind.name().to_owned(), value];
+    row.push(match kind == group.baseline() {
         true => "1".into(),
-        false => ratio(&measured.ratios(kind, group.base(), |outcome| figure.of(outcome))),
+        false => ratio(&runs.ratios(kind, group.baseline(), |outcome| metric.value(outcome))),
     });
-    if figure == Figure::Gap {
-        row.push(time(percentile(&measured.pooled(kind, |outcome| &outcome.gaps), 0.99) as f64));
+    if metric == Metric::Latency {
+        row.push(time(percentile(&runs.samples(kind, |outcome| &outcome.latencies), 0.99) as f64));
     }
-    row.extend([times(0.5), times(0.99), times(1.0)]);
-    row.push(median(&measured.figures(kind, |outcome| outcome.client_cpu)));
-    row.push(median(&measured.figures(kind, |outcome| outcome.server_cpu)));
-    row.push(median(&measured.figures(kind, |outcome| outcome.requests)));
-    row.push(median(&measured.figures(kind, |outcome| outcome.reads)));
-    if group.shape.one_key {
-        row.push(median(&measured.figures(kind, |outcome| outcome.jain)));
+    row.extend([wait(0.5), wait(0.99), wait(1.0)]);
+    row.push(median(&runs.values(kind, |outcome| outcome.client_cpu)));
+    row.push(median(&runs.values(kind, |outcome| outcome.server_cpu)));
+    row.push(median(&runs.values(kind, |outcome| outcome.requests)));
+    row.push(median(&runs.values(kind, |outcome| outcome.reads)));
+    if group.workload.one_key {
+        row.push(median(&runs.values(kind, |outcome| outcome.jain)));
         row.push(
-            spread(&measured.figures(kind, |outcome| outcome.starved as f64))
+            spread(&runs.values(kind, |outcome| outcome.max_starvation as f64))
                 .map_or("–".into(), |s| time(s.median)),
         );
     }
@@ -148,7 +148,7 @@ fn row(measured: &Measured, kind: Kind) -> Vec<String> {
 pub struct Section {
     pub name: String,
     /// The description above the table.
-    pub about: String,
+    pub intro: String,
     pub rows: Vec<Vec<String>>,
     pub checks: Vec<Check>,
     pub violations: Vec<String>,
@@ -159,17 +159,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_three_digits_and_times_a_unit() {
+    fn numbers_have_three_digits_and_durations_a_unit() {
         assert_eq!(
-            [12_345.0, 123.4, 12.34, 1.234, 0.0123, 0.0].map(short),
+            [12_345.0, 123.4, 12.34, 1.234, 0.0123, 0.0].map(number),
             ["12 345", "123", "12.3", "1.23", "0.012", "0.00"]
         );
-        assert_eq!(short(123_456.0), "123 456");
+        assert_eq!(number(123_456.0), "123 456");
         assert_eq!([500.0, 1.5e6, 2e9].map(time), ["0.50 µs", "1.50 ms", "2.00 s"]);
     }
 
     #[test]
-    fn columns_line_up() {
+    fn columns_are_aligned() {
         let rows = [vec!["a".to_owned(), "b".into()], vec!["long name".into(), "1".into()]];
         assert_eq!(
             render(&rows),

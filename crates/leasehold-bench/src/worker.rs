@@ -1,8 +1,8 @@
 //! A client process of a run: connects, signals readiness, runs the plan, and sends its report.
 
-use crate::contenders::{Kind, Seat, bare, blpop, fifo, nothing, ours, poll, raw};
-use crate::record::{self, Notes, Plan, Record, turns};
-use crate::{Fault, clock, placement};
+use crate::contenders::{Kind, Locker, bare, blpop, fifo, no_lock, ours, poll, raw};
+use crate::record::{self, Plan, Record, RecordLog, run_task};
+use crate::{Error, clock, placement};
 use leasehold::Client;
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufRead, Read, Write};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// How long tasks may take after the end of the plan for one last acquire and release.
-const DRAIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The specification that a client process receives at startup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,64 +36,64 @@ pub struct Report {
 }
 
 /// Builds the runtime of a client process.
-pub fn runtime(workers: usize) -> io::Result<Runtime> {
+pub fn new_runtime(workers: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(workers).enable_all().build()
 }
 
 /// Runs a client process.
-pub fn run(spec: &Spec) -> Result<(), Fault> {
+pub fn run(spec: &Spec) -> Result<(), Error> {
     placement::pin(std::process::id(), 0)?;
-    let runtime = runtime(spec.workers)?;
+    let runtime = new_runtime(spec.workers)?;
     let (url, keys) = (spec.url.as_str(), spec.keys.as_slice());
     let stop = Arc::new(AtomicBool::new(false));
-    let poll = |pause: u64| poll::seats(url, keys, Duration::from_millis(pause), &stop);
-    let enter = |handle: &Handle| handle.clone();
-    let run = Run { handle: enter(runtime.handle()), stop: Arc::clone(&stop) };
+    let poll = |delay_ms: u64| poll::connect(url, keys, Duration::from_millis(delay_ms), &stop);
+    let clone_handle = |handle: &Handle| handle.clone();
+    let runner = Runner { handle: clone_handle(runtime.handle()), stop: Arc::clone(&stop) };
     match spec.kind {
         Kind::Ours | Kind::OursAlone | Kind::Observed => {
             let builder = Client::builder();
             let builder =
-                if spec.kind == Kind::Observed { ours::observed(builder)? } else { builder };
+                if spec.kind == Kind::Observed { ours::with_metrics(builder)? } else { builder };
             let client = runtime.block_on(builder.connect(url))?;
             let lock = |key: &String| {
-                Ok(ours::Ours::new(ours::ours(&client, key, spec.kind != Kind::OursAlone)?))
+                Ok(ours::Ours::new(ours::mutex(&client, key, spec.kind != Kind::OursAlone)?))
             };
-            run.take_part(keys.iter().map(lock).collect::<Result<_, Fault>>()?)?;
+            runner.run(keys.iter().map(lock).collect::<Result<_, Error>>()?)?;
             runtime.block_on(client.shutdown());
         }
-        Kind::Bare => run.take_part(runtime.block_on(bare::seats(url, keys))?)?,
-        Kind::Poll10 => run.take_part(poll(10)?)?,
-        Kind::Poll1 => run.take_part(poll(1)?)?,
-        Kind::Rslock | Kind::Rslock1 => rslock(spec, &run)?,
-        Kind::Blpop => run.take_part(runtime.block_on(blpop::seats(url, keys))?)?,
-        Kind::Fifo => run.take_part(runtime.block_on(fifo::seats(url, keys))?)?,
+        Kind::Bare => runner.run(runtime.block_on(bare::connect(url, keys))?)?,
+        Kind::Poll10 => runner.run(poll(10)?)?,
+        Kind::Poll1 => runner.run(poll(1)?)?,
+        Kind::Rslock | Kind::Rslock1 => run_rslock(spec, &runner)?,
+        Kind::Blpop => runner.run(runtime.block_on(blpop::connect(url, keys))?)?,
+        Kind::Fifo => runner.run(runtime.block_on(fifo::connect(url, keys))?)?,
         Kind::Raw => run_raw(url, keys)?,
-        Kind::Nothing => run.take_part(keys.iter().map(|_| nothing::Nothing).collect())?,
+        Kind::Nothing => runner.run(keys.iter().map(|_| no_lock::NoLock).collect())?,
     }
     runtime.shutdown_background();
     Ok(())
 }
 
 #[cfg(feature = "rivals")]
-fn rslock(spec: &Spec, run: &Run) -> Result<(), Fault> {
+fn run_rslock(spec: &Spec, runner: &Runner) -> Result<(), Error> {
     let retry = (spec.kind == Kind::Rslock1).then_some(Duration::from_millis(2));
-    run.take_part(crate::contenders::rslock::seats(&spec.url, &spec.keys, retry))
+    runner.run(crate::contenders::rslock::connect(&spec.url, &spec.keys, retry))
 }
 
 #[cfg(not(feature = "rivals"))]
-fn rslock(_: &Spec, _: &Run) -> Result<(), Fault> {
+fn run_rslock(_: &Spec, _: &Runner) -> Result<(), Error> {
     Err("built without the feature `rivals`".into())
 }
 
 /// Signals readiness to the parent, and waits for the plan.
-pub fn ready() -> Result<Plan, Fault> {
+pub fn await_plan() -> Result<Plan, Error> {
     println!("ready");
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)
 }
 
-fn report(report: &Report, records: &[Record]) -> Result<(), Fault> {
+fn report(report: &Report, records: &[Record]) -> Result<(), Error> {
     let mut out = io::stdout().lock();
     writeln!(out, "{}", serde_json::to_string(report)?)?;
     record::write(records, &mut out)?;
@@ -105,63 +105,63 @@ fn report(report: &Report, records: &[Record]) -> Result<(), Fault> {
 }
 
 /// Sleeps until the plan ends. Returns the CPU time of the process during the measurement.
-fn cpu_while(plan: &Plan) -> u64 {
+fn measure_cpu(plan: &Plan) -> u64 {
     clock::sleep_until(plan.from);
-    let before = clock::cpu_used();
+    let before = clock::cpu_time();
     clock::sleep_until(plan.end);
-    clock::cpu_used() - before
+    clock::cpu_time() - before
 }
 
-fn run_raw(url: &str, keys: &[String]) -> Result<(), Fault> {
-    let plan = ready()?;
+fn run_raw(url: &str, keys: &[String]) -> Result<(), Error> {
+    let plan = await_plan()?;
     let (url, keys) = (url.to_owned(), keys.to_vec());
-    let turning = std::thread::spawn(move || raw::run(&url, &keys, &plan));
-    let cpu = cpu_while(&plan);
-    let records = turning.join().map_err(|_| "the raw client panicked")??;
+    let thread = std::thread::spawn(move || raw::run(&url, &keys, &plan));
+    let cpu = measure_cpu(&plan);
+    let records = thread.join().map_err(|_| "the raw client panicked")??;
     report(&Report { cpu, records: records.len(), faults: Vec::new() }, &records)
 }
 
-struct Run {
+struct Runner {
     handle: Handle,
     /// Cancels the waits of blocking contenders.
     stop: Arc<AtomicBool>,
 }
 
-impl Run {
-    fn take_part<S: Seat>(&self, seats: Vec<S>) -> Result<(), Fault> {
-        let plan = ready()?;
-        let notes: Vec<Notes> = seats.iter().map(|_| Notes::default()).collect();
-        let (done, ends) = std::sync::mpsc::channel();
-        for (task, (seat, notes)) in seats.into_iter().zip(&notes).enumerate() {
-            let turning = turns(task as u64, seat, plan, Arc::clone(notes));
-            let done = done.clone();
+impl Runner {
+    fn run<S: Locker>(&self, locks: Vec<S>) -> Result<(), Error> {
+        let plan = await_plan()?;
+        let logs: Vec<RecordLog> = locks.iter().map(|_| RecordLog::default()).collect();
+        let (sender, results) = std::sync::mpsc::channel();
+        for (task, (lock, log)) in locks.into_iter().zip(&logs).enumerate() {
+            let future = run_task(task as u64, lock, plan, Arc::clone(log));
+            let sender = sender.clone();
             // The receiver may be gone before the last tasks finish.
-            let turning =
-                async move { drop(done.send(turning.await.map_err(|fault| fault.to_string()))) };
-            if S::BLOCKS {
+            let future =
+                async move { drop(sender.send(future.await.map_err(|error| error.to_string()))) };
+            if S::IS_BLOCKING {
                 let handle = self.handle.clone();
-                std::thread::spawn(move || handle.block_on(turning));
+                std::thread::spawn(move || handle.block_on(future));
             } else {
-                self.handle.spawn(turning);
+                self.handle.spawn(future);
             }
         }
-        let cpu = cpu_while(&plan);
+        let cpu = measure_cpu(&plan);
         self.stop.store(true, Ordering::Relaxed);
-        let over = plan.end + DRAIN.as_nanos() as u64;
-        let mut faults = Vec::new();
-        for _ in &notes {
-            let left = Duration::from_nanos(over.saturating_sub(clock::now()));
-            match ends.recv_timeout(left) {
+        let deadline = plan.end + DRAIN_TIMEOUT.as_nanos() as u64;
+        let mut errors = Vec::new();
+        for _ in &logs {
+            let remaining = Duration::from_nanos(deadline.saturating_sub(clock::now()));
+            match results.recv_timeout(remaining) {
                 Ok(Ok(())) => {}
-                Ok(Err(fault)) if fault == poll::OVER => {}
-                Ok(Err(fault)) => faults.push(fault),
+                Ok(Err(error)) if error == poll::STOPPED_ERROR => {}
+                Ok(Err(error)) => errors.push(error),
                 // The remaining tasks poll too rarely to wait for them.
                 Err(_) => break,
             }
         }
-        let taken =
-            |notes: &Notes| notes.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
-        let records: Vec<Record> = notes.iter().flat_map(taken).collect();
-        report(&Report { cpu, records: records.len(), faults }, &records)
+        let snapshot =
+            |log: &RecordLog| log.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let records: Vec<Record> = logs.iter().flat_map(snapshot).collect();
+        report(&Report { cpu, records: records.len(), faults: errors }, &records)
     }
 }

@@ -28,11 +28,11 @@ fn main() -> ExitCode {
     if argv.get(1).is_some_and(|arg| arg == keeper::standby::SUBCOMMAND) {
         return keeper::standby::main(&argv[2..]);
     }
-    if let Some(code) = commands::bench::hidden(&argv) {
+    if let Some(code) = commands::bench::run_hidden(&argv) {
         return code;
     }
     match args::Cli::try_parse_from(&argv) {
-        Ok(cli) => commands::perform(cli.command).exit(),
+        Ok(cli) => commands::execute(cli.command).exit(),
         // Help and version are requested output, not errors.
         Err(error) if !error.use_stderr() => {
             let _ = error.print();

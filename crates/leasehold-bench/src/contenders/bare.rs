@@ -1,7 +1,7 @@
 //! The textbook lock on the `redis` crate: `SET NX PX` and compare-and-delete, on one connection.
 
-use super::{Seat, TTL};
-use crate::Fault;
+use super::{Locker, TTL};
+use crate::Error;
 use redis::Script;
 use redis::aio::MultiplexedConnection;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,10 +12,10 @@ use std::time::Duration;
 pub const RELEASE: &str = include_str!("../lua/compare_and_delete.lua");
 
 /// Returns an id of 32 characters, the length of Leasehold's claim ids.
-pub fn fresh_id() -> String {
-    static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
+pub fn unique_id() -> String {
+    static PID: LazyLock<u32> = LazyLock::new(std::process::id);
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    format!("{:016x}{:016x}", *PROCESS, NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("{:016x}{:016x}", *PID, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 pub struct Bare {
@@ -26,21 +26,21 @@ pub struct Bare {
 }
 
 /// Opens one connection for all tasks of the process.
-pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Bare>, Fault> {
+pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Bare>, Error> {
     let connection = redis::Client::open(url)?.get_multiplexed_async_connection().await?;
     let release = Arc::new(Script::new(RELEASE));
-    let seat = |key: &String| Bare {
+    let new_handle = |key: &String| Bare {
         connection: connection.clone(),
         release: Arc::clone(&release),
         key: key.clone(),
         id: String::new(),
     };
-    Ok(keys.iter().map(seat).collect())
+    Ok(keys.iter().map(new_handle).collect())
 }
 
-impl Seat for Bare {
-    async fn acquire(&mut self) -> Result<u64, Fault> {
-        self.id = fresh_id();
+impl Locker for Bare {
+    async fn acquire(&mut self) -> Result<u64, Error> {
+        self.id = unique_id();
         let mut set = redis::cmd("SET");
         set.arg(&self.key).arg(&self.id).arg("NX").arg("PX").arg(TTL.as_millis() as u64);
         while !set.query_async::<bool>(&mut self.connection).await? {
@@ -49,7 +49,7 @@ impl Seat for Bare {
         Ok(0)
     }
 
-    async fn release(&mut self) -> Result<(), Fault> {
+    async fn release(&mut self) -> Result<(), Error> {
         let deleted: u64 =
             self.release.key(&self.key).arg(&self.id).invoke_async(&mut self.connection).await?;
         if deleted == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }

@@ -1,7 +1,7 @@
 //! The lower bound for a hand-off: a list with one token, which waiters pop and holders push back.
 
-use super::Seat;
-use crate::Fault;
+use super::Locker;
+use crate::Error;
 use redis::AsyncConnectionConfig;
 use redis::aio::MultiplexedConnection;
 
@@ -11,25 +11,25 @@ pub struct Blpop {
 }
 
 /// Opens one connection per task, because a waiting `BLPOP` blocks its connection.
-pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Blpop>, Fault> {
+pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Blpop>, Error> {
     let client = redis::Client::open(url)?;
-    let patient = AsyncConnectionConfig::new().set_response_timeout(None);
-    let mut seats = Vec::new();
+    let no_timeout = AsyncConnectionConfig::new().set_response_timeout(None);
+    let mut handles = Vec::new();
     for key in keys {
-        let connection = client.get_multiplexed_async_connection_with_config(&patient).await?;
-        seats.push(Blpop { connection, key: key.clone() });
+        let connection = client.get_multiplexed_async_connection_with_config(&no_timeout).await?;
+        handles.push(Blpop { connection, key: key.clone() });
     }
-    Ok(seats)
+    Ok(handles)
 }
 
-impl Seat for Blpop {
-    async fn acquire(&mut self) -> Result<u64, Fault> {
+impl Locker for Blpop {
+    async fn acquire(&mut self) -> Result<u64, Error> {
         let _: (String, String) =
             redis::cmd("BLPOP").arg(&self.key).arg(0).query_async(&mut self.connection).await?;
         Ok(0)
     }
 
-    async fn release(&mut self) -> Result<(), Fault> {
+    async fn release(&mut self) -> Result<(), Error> {
         let _: u64 = redis::cmd("RPUSH")
             .arg(&self.key)
             .arg("token")

@@ -1,8 +1,8 @@
 //! The lower bound for a fair hand-off: a list as the queue, and a push message to the next waiter.
 
-use super::bare::fresh_id;
-use super::{Seat, TTL};
-use crate::Fault;
+use super::bare::unique_id;
+use super::{Locker, TTL};
+use crate::Error;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, PushInfo, PushKind, Script, Value};
 use std::collections::HashMap;
@@ -11,32 +11,32 @@ use tokio::sync::oneshot;
 
 /// The waiting tasks of this process, by claim id.
 #[derive(Default)]
-struct Waiting(Mutex<HashMap<String, oneshot::Sender<()>>>);
+struct Waiters(Mutex<HashMap<String, oneshot::Sender<()>>>);
 
-impl Waiting {
-    fn enter(&self, id: &str) -> oneshot::Receiver<()> {
-        let (granted, grant) = oneshot::channel();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), granted);
-        grant
+impl Waiters {
+    fn register(&self, id: &str) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), sender);
+        receiver
     }
 
-    fn leave(&self, id: &str) -> Option<oneshot::Sender<()>> {
+    fn remove(&self, id: &str) -> Option<oneshot::Sender<()>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id)
     }
 
-    fn heard(&self, push: &PushInfo) -> Result<(), ()> {
+    fn on_push(&self, push: &PushInfo) -> Result<(), ()> {
         if let (PushKind::Message, Some(Value::BulkString(id))) = (&push.kind, push.data.get(1))
-            && let Some(granted) = std::str::from_utf8(id).ok().and_then(|id| self.leave(id))
+            && let Some(sender) = std::str::from_utf8(id).ok().and_then(|id| self.remove(id))
         {
             // The waiting task may have been dropped at the end of the run.
-            let _ = granted.send(());
+            let _ = sender.send(());
         }
         Ok(())
     }
 }
 
 struct Shared {
-    waiting: Arc<Waiting>,
+    waiters: Arc<Waiters>,
     acquire: Script,
     release: Script,
 }
@@ -50,20 +50,20 @@ pub struct Fifo {
 }
 
 /// Opens one connection for all tasks of the process, which also receives the push messages.
-pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Fault> {
-    let waiting = Arc::new(Waiting::default());
-    let hears = Arc::clone(&waiting);
+pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Error> {
+    let waiters = Arc::new(Waiters::default());
+    let listener = Arc::clone(&waiters);
     let config =
-        AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| hears.heard(&push));
+        AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| listener.on_push(&push));
     let client = redis::Client::open(format!("{url}/?protocol=resp3"))?;
     let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-    connection.subscribe(&fresh_id()[..16]).await?;
+    connection.subscribe(&unique_id()[..16]).await?;
     let shared = Arc::new(Shared {
-        waiting,
+        waiters,
         acquire: Script::new(include_str!("../lua/fifo_acquire.lua")),
         release: Script::new(include_str!("../lua/fifo_release.lua")),
     });
-    let seat = |key: &String| {
+    let new_handle = |key: &String| {
         let (connection, shared) = (connection.clone(), Arc::clone(&shared));
         Fifo {
             connection,
@@ -73,28 +73,28 @@ pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Fault> {
             id: String::new(),
         }
     };
-    Ok(keys.iter().map(seat).collect())
+    Ok(keys.iter().map(new_handle).collect())
 }
 
-impl Seat for Fifo {
-    async fn acquire(&mut self) -> Result<u64, Fault> {
-        self.id = fresh_id();
+impl Locker for Fifo {
+    async fn acquire(&mut self) -> Result<u64, Error> {
+        self.id = unique_id();
         // Register first: the push message may arrive before the reply.
-        let grant = self.shared.waiting.enter(&self.id);
+        let grant = self.shared.waiters.register(&self.id);
         let mut call = self.shared.acquire.key(&self.key);
         call.key(&self.queue).arg(&self.id).arg(TTL.as_millis() as u64);
         if call.invoke_async::<u64>(&mut self.connection).await? == 1 {
-            self.shared.waiting.leave(&self.id);
+            self.shared.waiters.remove(&self.id);
         } else {
             grant.await?;
         }
         Ok(0)
     }
 
-    async fn release(&mut self) -> Result<(), Fault> {
+    async fn release(&mut self) -> Result<(), Error> {
         let mut call = self.shared.release.key(&self.key);
         call.key(&self.queue).arg(&self.id).arg(TTL.as_millis() as u64);
-        let given: u64 = call.invoke_async(&mut self.connection).await?;
-        if given == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
+        let released: u64 = call.invoke_async(&mut self.connection).await?;
+        if released == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
     }
 }

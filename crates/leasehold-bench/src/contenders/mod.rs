@@ -3,14 +3,14 @@
 pub mod bare;
 pub mod blpop;
 pub mod fifo;
-pub mod nothing;
+pub mod no_lock;
 pub mod ours;
 pub mod poll;
 pub mod raw;
 #[cfg(feature = "rivals")]
 pub mod rslock;
 
-use crate::Fault;
+use crate::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fmt;
@@ -21,15 +21,15 @@ use std::time::Duration;
 pub const TTL: Duration = Duration::from_secs(30);
 
 /// One task's handle to one lock.
-pub trait Seat: Send + 'static {
+pub trait Locker: Send + 'static {
     /// True if `acquire` blocks its thread, so that the task needs a thread of its own.
-    const BLOCKS: bool = false;
+    const IS_BLOCKING: bool = false;
 
     /// Acquires the lock. Returns its fencing token, or 0 if the contender has no tokens.
-    fn acquire(&mut self) -> impl Future<Output = Result<u64, Fault>> + Send;
+    fn acquire(&mut self) -> impl Future<Output = Result<u64, Error>> + Send;
 
     /// Releases the lock and waits for the reply.
-    fn release(&mut self) -> impl Future<Output = Result<(), Fault>> + Send;
+    fn release(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 /// The contenders.
@@ -84,7 +84,7 @@ impl Kind {
         }
     }
 
-    pub fn meaning(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Kind::Ours => "Leasehold's public API with default settings",
             Kind::OursAlone => {
@@ -121,7 +121,7 @@ impl Kind {
 
     /// Counts the client requests in the server's command statistics: Leasehold's native claims,
     /// top-level script calls, or plain commands.
-    pub fn requests(self, calls: &HashMap<String, u64>) -> u64 {
+    pub fn count_requests(self, calls: &HashMap<String, u64>) -> u64 {
         let sum = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
         match self {
             // A native claim is counted by its `INCR`, which no script calls. Registry writes are

@@ -1,7 +1,7 @@
 //! Leasehold, through its public API.
 
-use super::{Seat, TTL};
-use crate::Fault;
+use super::{Locker, TTL};
+use crate::Error;
 use leasehold::observers::Metrics;
 use leasehold::{Client, ClientBuilder, Guard, Mutex};
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the lock `name`. With `local_queue`, tasks of one process hand it off in memory.
-pub fn ours(client: &Client, name: &str, shared: bool) -> Result<Mutex, Fault> {
-    Ok(client.mutex(name)?.ttl(TTL).local_queue(shared))
+pub fn mutex(client: &Client, name: &str, local_queue: bool) -> Result<Mutex, Error> {
+    Ok(client.mutex(name)?.ttl(TTL).local_queue(local_queue))
 }
 
 /// Records lock metrics as an application would: in a Prometheus recorder with periodic upkeep.
-pub fn observed(builder: ClientBuilder) -> Result<ClientBuilder, Fault> {
+pub fn with_metrics(builder: ClientBuilder) -> Result<ClientBuilder, Error> {
     let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS)?.build_recorder();
-    let upkeep = recorder.handle();
+    let handle = recorder.handle();
     std::thread::spawn(move || {
         loop {
             std::thread::sleep(Duration::from_secs(1));
-            upkeep.run_upkeep();
+            handle.run_upkeep();
         }
     });
     Ok(builder.observer(Arc::new(Metrics::on(Arc::new(recorder)))))
@@ -28,25 +28,25 @@ pub fn observed(builder: ClientBuilder) -> Result<ClientBuilder, Fault> {
 
 pub struct Ours {
     lock: Mutex,
-    held: Option<Guard>,
+    guard: Option<Guard>,
 }
 
 impl Ours {
     pub fn new(lock: Mutex) -> Ours {
-        Ours { lock, held: None }
+        Ours { lock, guard: None }
     }
 }
 
-impl Seat for Ours {
-    async fn acquire(&mut self) -> Result<u64, Fault> {
+impl Locker for Ours {
+    async fn acquire(&mut self) -> Result<u64, Error> {
         let guard = self.lock.acquire().await?;
         let token = guard.token().as_u64();
-        self.held = Some(guard);
+        self.guard = Some(guard);
         Ok(token)
     }
 
-    async fn release(&mut self) -> Result<(), Fault> {
-        let guard = self.held.take().ok_or("the lock is not held")?;
+    async fn release(&mut self) -> Result<(), Error> {
+        let guard = self.guard.take().ok_or("the lock is not held")?;
         match guard.release().await? {
             leasehold::Released::Released => Ok(()),
             other => Err(format!("unexpected result of a release: {other:?}").into()),

@@ -3,34 +3,34 @@
 use super::{Section, row};
 use crate::contenders::Kind;
 use crate::placement::Placement;
-use crate::record::Hold;
-use crate::run::{Shape, run};
+use crate::record::HoldTime;
+use crate::run::{Workload, run};
 use crate::server::Server;
-use crate::{Fault, Options};
+use crate::{Error, Options};
 use std::time::Duration;
 
 /// Runs without a lock. Each kind of error that goes undetected is reported as a violation.
-pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
-    let shape = Shape {
+pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error> {
+    let workload = Workload {
         placement: Placement::Cross,
         processes: 2,
         tasks: 1,
         rival_tasks: None,
         one_key: true,
-        hold: Hold::ms(1, 2),
-        warm: Duration::from_millis(20),
-        time: Duration::from_millis(80),
+        hold: HoldTime::ms(1, 2),
+        warmup: Duration::from_millis(20),
+        duration: Duration::from_millis(80),
     };
-    let outcome = run(server, Kind::Nothing, &shape, options)?;
-    let caught =
-        |what: &str| outcome.violations.iter().filter(|violation| violation.contains(what)).count();
-    let [overlaps, tokens] = ["holds overlapped", "was granted after"].map(caught);
+    let outcome = run(server, Kind::Nothing, &workload, options)?;
+    let hits =
+        |text: &str| outcome.violations.iter().filter(|violation| violation.contains(text)).count();
+    let [overlaps, tokens] = ["holds overlapped", "was granted after"].map(hits);
     let missed = [(overlaps, "overlapping holds"), (tokens, "non-increasing tokens")]
         .into_iter()
         .filter(|(count, _)| *count == 0);
     Ok(Section {
         name: "control/cross".into(),
-        about: "The negative control: two processes work without a lock, and the checker must catch them."
+        intro: "The negative control: two processes work without a lock, and the checker must catch them."
             .into(),
         rows: vec![
             row(["overlaps caught", "tokens caught"]),
@@ -38,7 +38,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
         ],
         checks: Vec::new(),
         violations: missed
-            .map(|(_, what)| format!("control/cross: {what} were not caught"))
+            .map(|(_, kind)| format!("control/cross: {kind} were not caught"))
             .collect(),
     })
 }

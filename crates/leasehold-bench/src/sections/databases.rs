@@ -4,7 +4,7 @@ use super::{Section, row};
 use crate::server::Server;
 use crate::stats::spread;
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use leasehold::{Client, Lock};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
@@ -14,39 +14,39 @@ use tokio::task::JoinSet;
 
 pub const NAME: &str = "databases/cross";
 
-const DURABLE: [&str; 3] = ["fsync=on", "synchronous_commit=on", "full_page_writes=on"];
+const DURABLE_COMMITS: [&str; 3] = ["fsync=on", "synchronous_commit=on", "full_page_writes=on"];
 const SLOW_COMMITS: [&str; 2] = ["commit_delay=2000", "commit_siblings=0"];
 
 /// Measures each database on a dedicated server.
-pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
-    let about = "Tasks of one client acquire and release locks of their own, or four clients contend for one lock. Every commit is \
+pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
+    let intro = "Tasks of one client acquire and release locks of their own, or four clients contend for one lock. Every commit is \
                  flushed to the local disk; `commit_delay` adds the 2 ms. Advisory locks and `GET_LOCK` are not durable and have no \
                  token. The lock table takes one upsert and one update per cycle, as ShedLock does. A peer has one connection per task.";
     let head = row(["database", "work", "cycles/s", "peer", "peer's cycles/s", "× peer"]);
     let mut section =
-        Section { name: NAME.into(), about: about.into(), rows: vec![head], ..Section::default() };
+        Section { name: NAME.into(), intro: intro.into(), rows: vec![head], ..Section::default() };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(options.workers).enable_all().build()?.block_on(async {
-        let server = PostgresServer::start_with(&DURABLE);
+        let server = PostgresServer::start_with(&DURABLE_COMMITS);
         let database = Database { name: "PostgreSQL", url: server.url() };
-        for contest in Contest::all(Peer::Advisory, Some(1.0)) {
-            contest.run(&database, options, &mut section).await?;
+        for matchup in Matchup::all(Peer::Advisory, Some(1.0)) {
+            matchup.run(&database, options, &mut section).await?;
         }
         drop(server);
 
-        let server = PostgresServer::start_with(&[&DURABLE[..], &SLOW_COMMITS].concat());
-        server.query(lock_table(0));
+        let server = PostgresServer::start_with(&[&DURABLE_COMMITS[..], &SLOW_COMMITS].concat());
+        server.query(lock_table_sql(0));
         let database = Database { name: "PostgreSQL, 2 ms per commit", url: server.url() };
-        let (work, peer) = (Work::OwnLocks(64), Peer::LockTable);
-        let contest = Contest { work, peer, peer_work: work, min_ratio: Some(0.8) };
-        contest.run(&database, options, &mut section).await?;
+        let (load, peer) = (Load::OwnLocks(64), Peer::LockTable);
+        let matchup = Matchup { load, peer, peer_load: load, min_ratio: Some(0.8) };
+        matchup.run(&database, options, &mut section).await?;
         drop(server);
 
         let server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=1"]);
         server.query("CREATE DATABASE app");
         let database = Database { name: "MariaDB", url: server.url("app") };
-        for contest in Contest::all(Peer::GetLock, None) {
-            contest.run(&database, options, &mut section).await?;
+        for matchup in Matchup::all(Peer::GetLock, None) {
+            matchup.run(&database, options, &mut section).await?;
         }
         Ok(section)
     })
@@ -58,26 +58,26 @@ struct Database {
 }
 
 #[derive(Clone, Copy)]
-enum Work {
+enum Load {
     /// This many tasks, each with its own lock.
     OwnLocks(usize),
     /// This many clients contend for one lock.
     OneLock(usize),
 }
 
-impl Work {
+impl Load {
     fn keys(self) -> Vec<usize> {
         match self {
-            Work::OwnLocks(tasks) => (0..tasks).collect(),
-            Work::OneLock(clients) => vec![0; clients],
+            Load::OwnLocks(tasks) => (0..tasks).collect(),
+            Load::OneLock(clients) => vec![0; clients],
         }
     }
 
     fn label(self) -> String {
         match self {
-            Work::OwnLocks(1) => "1 task".into(),
-            Work::OwnLocks(tasks) => format!("{tasks} tasks"),
-            Work::OneLock(_) => "1 contended lock".into(),
+            Load::OwnLocks(1) => "1 task".into(),
+            Load::OwnLocks(tasks) => format!("{tasks} tasks"),
+            Load::OneLock(_) => "1 contended lock".into(),
         }
     }
 }
@@ -104,14 +104,14 @@ impl Peer {
             Peer::Advisory => {
                 ["lock", "unlock"].map(|action| format!("SELECT pg_advisory_{action}({key})"))
             }
-            Peer::LockTable => [1, 2].map(|at| lock_table(at).replace("{key}", &key.to_string())),
+            Peer::LockTable => [1, 2].map(|i| lock_table_sql(i).replace("{key}", &key.to_string())),
             Peer::GetLock => {
                 [format!("DO GET_LOCK('{key}', 10)"), format!("DO RELEASE_LOCK('{key}')")]
             }
         }
     }
 
-    async fn connect(self, url: &str, key: usize) -> Result<Task, Fault> {
+    async fn connect(self, url: &str, key: usize) -> Result<Task, Error> {
         let [acquire, release] = self.statements(key);
         if let Peer::GetLock = self {
             return Ok(Task::Mysql(mysql_async::Conn::from_url(url).await?, [acquire, release]));
@@ -124,24 +124,24 @@ impl Peer {
 }
 
 /// Returns one of the three statements of [`Peer::LockTable`].
-fn lock_table(index: usize) -> &'static str {
+fn lock_table_sql(index: usize) -> &'static str {
     include_str!("sql/lock_table.sql").split(';').nth(index).expect("the file has three statements")
 }
 
 /// Leasehold against one peer, in alternating runs.
-struct Contest {
-    work: Work,
+struct Matchup {
+    load: Load,
     peer: Peer,
-    peer_work: Work,
+    peer_load: Load,
     min_ratio: Option<f64>,
 }
 
-impl Contest {
+impl Matchup {
     /// Returns the matchups with a database's native lock. `min_ratio` applies only to 64 tasks.
-    fn all(peer: Peer, min_ratio: Option<f64>) -> [Contest; 3] {
-        let alike = |work| Contest { work, peer, peer_work: work, min_ratio: None };
-        let many = Contest { work: Work::OwnLocks(64), min_ratio, ..alike(Work::OwnLocks(16)) };
-        [many, alike(Work::OwnLocks(1)), alike(Work::OneLock(4))]
+    fn all(peer: Peer, min_ratio: Option<f64>) -> [Matchup; 3] {
+        let equal = |load| Matchup { load, peer, peer_load: load, min_ratio: None };
+        let many = Matchup { load: Load::OwnLocks(64), min_ratio, ..equal(Load::OwnLocks(16)) };
+        [many, equal(Load::OwnLocks(1)), equal(Load::OneLock(4))]
     }
 
     async fn run(
@@ -149,56 +149,57 @@ impl Contest {
         database: &Database,
         options: &Options,
         section: &mut Section,
-    ) -> Result<(), Fault> {
-        let mut ours = our_tasks(&database.url, self.work).await?;
+    ) -> Result<(), Error> {
+        let mut ours = our_tasks(&database.url, self.load).await?;
         let mut peers = Vec::new();
-        for key in self.peer_work.keys() {
+        for key in self.peer_load.keys() {
             peers.push(self.peer.connect(&database.url, key).await?);
         }
         let peer = format!("{} × {}", peers.len(), self.peer.label());
         let duration = Duration::from_millis(if options.quick { 300 } else { 1_500 });
-        rate(&mut ours, duration / 3).await?;
+        measure_rate(&mut ours, duration / 3).await?;
         let (mut our_rates, mut peer_rates) = (Vec::new(), Vec::new());
         for _ in 0..options.repeats() {
-            our_rates.push(rate(&mut ours, duration).await?);
-            peer_rates.push(rate(&mut peers, duration).await?);
+            our_rates.push(measure_rate(&mut ours, duration).await?);
+            peer_rates.push(measure_rate(&mut peers, duration).await?);
         }
 
         let ratios: Vec<f64> = our_rates.iter().zip(&peer_rates).map(|(a, b)| a / b).collect();
         let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
-        let [ours, theirs] = [&our_rates, &peer_rates].map(|rates| table::short(median(rates)));
-        let (work, ratio) = (self.work.label(), median(&ratios));
+        let [our_rate, peer_rate] =
+            [&our_rates, &peer_rates].map(|rates| table::number(median(rates)));
+        let (load, ratio) = (self.load.label(), median(&ratios));
         section.rows.push(row([
             database.name,
-            &work,
-            &ours,
+            &load,
+            &our_rate,
             &peer,
-            &theirs,
+            &peer_rate,
             &table::ratio(&ratios),
         ]));
         section.checks.extend(self.min_ratio.map(|min| {
-            let what =
-                format!("databases: {}, {work} against {}", database.name, self.peer.label());
-            Check::new(what, format!("≥ {min} ×"), table::short(ratio), ratio >= min)
+            let name =
+                format!("databases: {}, {load} against {}", database.name, self.peer.label());
+            Check::new(name, format!("≥ {min} ×"), table::number(ratio), ratio >= min)
         }));
         Ok(())
     }
 }
 
-async fn our_tasks(url: &str, work: Work) -> Result<Vec<Task>, Fault> {
+async fn our_tasks(url: &str, load: Load) -> Result<Vec<Task>, Error> {
     let shared = Client::connect(url).await?;
     let mut tasks = Vec::new();
-    for key in work.keys() {
-        let client = match work {
-            Work::OwnLocks(_) => shared.clone(),
-            Work::OneLock(_) => Client::connect(url).await?,
+    for key in load.keys() {
+        let client = match load {
+            Load::OwnLocks(_) => shared.clone(),
+            Load::OneLock(_) => Client::connect(url).await?,
         };
         tasks.push(Task::Ours(client.mutex(format!("order:{key}"))?));
     }
     Ok(tasks)
 }
 
-async fn rate(tasks: &mut Vec<Task>, duration: Duration) -> Result<f64, Fault> {
+async fn measure_rate(tasks: &mut Vec<Task>, duration: Duration) -> Result<f64, Error> {
     let (start, mut running) = (Instant::now(), JoinSet::new());
     for mut task in tasks.drain(..) {
         running.spawn(async move {
@@ -207,7 +208,7 @@ async fn rate(tasks: &mut Vec<Task>, duration: Duration) -> Result<f64, Fault> {
                 task.cycle().await?;
                 cycles += 1;
             }
-            Ok::<_, Fault>((task, cycles))
+            Ok::<_, Error>((task, cycles))
         });
     }
     let mut total = 0;
@@ -226,7 +227,7 @@ enum Task {
 }
 
 impl Task {
-    async fn cycle(&mut self) -> Result<(), Fault> {
+    async fn cycle(&mut self) -> Result<(), Error> {
         match self {
             Task::Ours(lock) => drop(lock.acquire().await?.release().await?),
             Task::Postgres(client, [acquire, release]) => {

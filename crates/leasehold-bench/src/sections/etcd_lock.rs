@@ -1,6 +1,6 @@
 //! A minimal gRPC client for etcd's native lock service.
 
-use crate::Fault;
+use crate::Error;
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -49,23 +49,23 @@ pub struct EtcdLock {
 }
 
 impl EtcdLock {
-    pub async fn connect(port: u16) -> Result<EtcdLock, Fault> {
+    pub async fn connect(port: u16) -> Result<EtcdLock, Error> {
         let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?
             .tcp_nodelay(true)
             .connect()
             .await?;
         let mut lock = EtcdLock { channel, lease: 0 };
-        let granted: LeaseResponse =
+        let lease: LeaseResponse =
             lock.call("/etcdserverpb.Lease/LeaseGrant", LeaseRequest { seconds: 600 }).await?;
-        lock.lease = granted.id;
+        lock.lease = lease.id;
         Ok(lock)
     }
 
-    pub async fn lock_and_release(&self) -> Result<(), Fault> {
+    pub async fn lock_and_release(&self) -> Result<(), Error> {
         let request = LockRequest { name: "a".into(), lease: self.lease };
-        let held: LockResponse = self.call("/v3lockpb.Lock/Lock", request).await?;
+        let locked: LockResponse = self.call("/v3lockpb.Lock/Lock", request).await?;
         let _: UnlockResponse =
-            self.call("/v3lockpb.Lock/Unlock", UnlockRequest { key: held.key }).await?;
+            self.call("/v3lockpb.Lock/Unlock", UnlockRequest { key: locked.key }).await?;
         Ok(())
     }
 
@@ -73,7 +73,7 @@ impl EtcdLock {
         &self,
         path: &'static str,
         request: Q,
-    ) -> Result<R, Fault> {
+    ) -> Result<R, Error> {
         let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready().await?;
         let reply = grpc

@@ -1,42 +1,42 @@
 //! The client's cost of holding very many locks.
 
-use super::{Keeper, Section, fresh, row};
+use super::{Section, StepWorker, prepare_server, row};
 use crate::contenders::Kind;
 use crate::server::Server;
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-const LOCKS: usize = 100_000;
+const LOCK_COUNT: usize = 100_000;
 
 /// Holds 100 000 locks with a TTL of 30 s for 60 s.
-pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
+pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error> {
     let seconds = if options.quick { 10 } else { 60 };
-    fresh(server)?;
-    let keys = (0..LOCKS).map(|n| format!("order:{n}:pay")).collect();
-    let mut keeper = Keeper::start(server, Kind::Ours, keys, options)?;
-    let began = Instant::now();
-    keeper.step("acquire")?;
-    let taken = began.elapsed().as_secs_f64();
+    prepare_server(server)?;
+    let keys = (0..LOCK_COUNT).map(|n| format!("order:{n}:pay")).collect();
+    let mut worker = StepWorker::start(server, Kind::Ours, keys, options)?;
+    let started = Instant::now();
+    worker.step("acquire")?;
+    let acquire_s = started.elapsed().as_secs_f64();
     server.query::<()>(&["CONFIG", "RESETSTAT"])?;
-    let (began, cpu, before) = (Instant::now(), server.cpu_used()?, keeper.step("status")?);
+    let (started, cpu, before) = (Instant::now(), server.cpu_time()?, worker.step("status")?);
     sleep(Duration::from_secs(seconds));
-    let after = keeper.step("status")?;
-    let (passed, cpu) = (began.elapsed().as_secs_f64(), server.cpu_used()? - cpu);
-    let requests = Kind::Ours.requests(&server.calls()?) as f64 / passed;
+    let after = worker.step("status")?;
+    let (elapsed, cpu) = (started.elapsed().as_secs_f64(), server.cpu_time()? - cpu);
+    let requests = Kind::Ours.count_requests(&server.command_counts()?) as f64 / elapsed;
     if !options.quick {
-        keeper.step("release")?;
-        keeper.end()?;
+        worker.step("release")?;
+        worker.finish()?;
     }
 
-    let cores = |cpu: u64| cpu as f64 / 1e9 / passed;
+    let cores = |cpu: u64| cpu as f64 / 1e9 / elapsed;
     let [client, server_cpu] = [cores(after.cpu - before.cpu), cores(cpu)];
-    let shown =
-        [taken, client, server_cpu, requests, after.least_left_ms as f64 / 1e3].map(table::short);
-    let [doubts, lost] = [after.doubts, after.lost].map(|count| count.to_string());
-    let about = format!(
-        "{LOCKS} locks of one client, TTL 30 s, held for {seconds} s, one run. A lock is in doubt with less than a third of its lease left. Every guard is checked each second, and the client's \
+    let text = [acquire_s, client, server_cpu, requests, after.least_left_ms as f64 / 1e3]
+        .map(table::number);
+    let [in_doubt, lost] = [after.doubts, after.lost].map(|count| count.to_string());
+    let intro = format!(
+        "{LOCK_COUNT} locks of one client, TTL 30 s, held for {seconds} s, one run. A lock is in doubt with less than a third of its lease left. Every guard is checked each second, and the client's \
                  CPU time excludes these checks."
     );
     let header = [
@@ -49,24 +49,24 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
         "lost",
     ];
     let cells =
-        [&shown[0], &shown[1], &shown[2], &shown[3], &shown[4], &doubts, &lost].map(String::as_str);
+        [&text[0], &text[1], &text[2], &text[3], &text[4], &in_doubt, &lost].map(String::as_str);
     let checks = vec![
         Check::new(
-            format!("client CPU for {LOCKS} held locks, {seconds} s"),
+            format!("client CPU for {LOCK_COUNT} held locks, {seconds} s"),
             "≤ 0.15 core".into(),
-            shown[1].clone(),
+            text[1].clone(),
             client <= 0.15,
         ),
         Check::new(
             "of them in doubt, lost".into(),
             "0, 0".into(),
-            format!("{doubts}, {lost}"),
+            format!("{in_doubt}, {lost}"),
             (after.doubts, after.lost) == (0, 0),
         ),
     ];
     Ok(Section {
         name: "held/cross".into(),
-        about,
+        intro,
         rows: vec![row(header), row(cells)],
         checks,
         violations: Vec::new(),

@@ -1,10 +1,10 @@
 //! The cost of idle waiters.
 
-use super::{Keeper, Section, fresh, row};
+use super::{Section, StepWorker, prepare_server, row};
 use crate::contenders::Kind;
 use crate::server::Server;
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ const WAITERS: usize = 128;
 const KEY: &str = "order:123:pay";
 
 /// Measures 128 waiters in one process while another process holds the lock.
-pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
+pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error> {
     let mut section = Section {
         name: "idle/cross".into(),
-        about: format!(
+        intro: format!(
             "{WAITERS} tasks of one process wait for a lock that another process holds throughout; one run each."
         ),
         rows: vec![row([
@@ -35,48 +35,48 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
     }
     for kind in kinds {
         let polls = !matches!(kind, Kind::Ours | Kind::OursAlone);
-        let time = match (options.quick, polls) {
+        let millis = match (options.quick, polls) {
             (true, true) => 1_000,
             (true, false) => 2_100,
             (false, true) => 3_000,
             (false, false) => 10_000,
         };
-        let idle = idle(server, options, kind, Duration::from_millis(time))?;
-        let [requests, client, server_cpu] = idle.map(table::short);
+        let rates = measure_idle(server, options, kind, Duration::from_millis(millis))?;
+        let [requests, client, server_cpu] = rates.map(table::number);
         section.rows.push(row([kind.name(), &requests, &client, &server_cpu]));
         if !polls {
-            let what = format!("requests per idle waiter and second, {kind}");
-            section.checks.push(Check::new(what, "≤ 0.5".into(), requests, idle[0] <= 0.5));
+            let name = format!("requests per idle waiter and second, {kind}");
+            section.checks.push(Check::new(name, "≤ 0.5".into(), requests, rates[0] <= 0.5));
         }
     }
     Ok(section)
 }
 
 /// Returns the requests per waiter and second, the client's CPU usage, and the server's.
-fn idle(
+fn measure_idle(
     server: &mut Server,
     options: &Options,
     kind: Kind,
-    time: Duration,
-) -> Result<[f64; 3], Fault> {
-    fresh(server)?;
-    let holder = hold(server, options, kind)?;
-    let mut waiters = Keeper::start(server, kind, vec![KEY.into(); WAITERS], options)?;
+    duration: Duration,
+) -> Result<[f64; 3], Error> {
+    prepare_server(server)?;
+    let holder = occupy(server, options, kind)?;
+    let mut waiters = StepWorker::start(server, kind, vec![KEY.into(); WAITERS], options)?;
     waiters.step("wait")?;
     // By then every waiter has sent its first request.
     sleep(Duration::from_millis(500));
     server.query::<()>(&["CONFIG", "RESETSTAT"])?;
-    let (began, client, cpu) = (Instant::now(), waiters.step("status")?.cpu, server.cpu_used()?);
-    sleep(time);
-    let requests = kind.requests(&server.calls()?);
-    let (client, cpu) = (waiters.step("status")?.cpu - client, server.cpu_used()? - cpu);
-    let seconds = began.elapsed().as_secs_f64();
+    let (started, client, cpu) = (Instant::now(), waiters.step("status")?.cpu, server.cpu_time()?);
+    sleep(duration);
+    let requests = kind.count_requests(&server.command_counts()?);
+    let (client, cpu) = (waiters.step("status")?.cpu - client, server.cpu_time()? - cpu);
+    let seconds = started.elapsed().as_secs_f64();
     if let Some(mut holder) = holder {
         waiters.step("release")?;
         holder.step("release")?;
-        holder.end()?;
+        holder.finish()?;
     }
-    waiters.end()?;
+    waiters.finish()?;
     Ok([
         requests as f64 / WAITERS as f64 / seconds,
         client as f64 / 1e9 / seconds,
@@ -85,9 +85,9 @@ fn idle(
 }
 
 /// Holds the lock in a way that blocks the waiters of `kind`.
-fn hold(server: &mut Server, options: &Options, kind: Kind) -> Result<Option<Keeper>, Fault> {
+fn occupy(server: &mut Server, options: &Options, kind: Kind) -> Result<Option<StepWorker>, Error> {
     if matches!(kind, Kind::Ours | Kind::OursAlone) {
-        let mut holder = Keeper::start(server, kind, vec![KEY.into()], options)?;
+        let mut holder = StepWorker::start(server, kind, vec![KEY.into()], options)?;
         holder.step("acquire")?;
         return Ok(Some(holder));
     }

@@ -1,70 +1,70 @@
 //! The server's memory per held lock and per waiter, and the memory that remains after release.
 
-use super::{Keeper, Section, fresh, row};
+use super::{Section, StepWorker, prepare_server, row};
 use crate::contenders::{Kind, TTL};
 use crate::server::Server;
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Matches the keys in which Leasehold describes its clients.
-const REGISTRIES: &str = "leasehold:\u{1}client*";
+const REGISTRY_PATTERN: &str = "leasehold:\u{1}client*";
 
 /// How many bytes count as noise: without clients, and while waiters send heartbeats.
-const STILL: f64 = 1_000.0;
-const LIVELY: f64 = 30_000.0;
+const IDLE_TOLERANCE: f64 = 1_000.0;
+const ACTIVE_TOLERANCE: f64 = 30_000.0;
 
 /// How long memory usage must be stable. A registry is written at most once a second.
-const QUIET: Duration = Duration::from_millis(500);
-const WRITTEN: Duration = Duration::from_millis(1_200);
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+const LONG_SETTLE_TIME: Duration = Duration::from_millis(1_200);
 
 fn key(n: usize) -> String {
     format!("order:{n}:pay")
 }
 
 /// Measures waiters, and held locks against a bare `SET` of the same name and id.
-pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
+pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
     let (count, waiters) = if options.quick { (10_000, 1_000) } else { (100_000, 10_000) };
     // These can run in parallel: each has its own server, and byte counts do not depend on timing.
     let (bare, held, waiting) = std::thread::scope(|scope| {
-        let bare = scope.spawn(|| bare(count));
-        let held = scope.spawn(|| held(count, options));
-        let waiting = waiting(waiters, options);
+        let bare = scope.spawn(|| measure_bare(count));
+        let held = scope.spawn(|| measure_held(count, options));
+        let waiting = measure_waiters(waiters, options);
         (bare.join(), held.join(), waiting)
     });
     let panicked = |_| "a memory measurement panicked";
     let (bare, held, waiting) = (bare.map_err(panicked)??, held.map_err(panicked)??, waiting?);
-    let about = format!(
+    let intro = format!(
         "`used_memory` without connection buffers and Lua garbage, on a dedicated server, in the last of several rounds: {count} held locks of one client, {waiters} waiters of one \
          client for one lock. The registry tells `list` and `inspect` who holds and waits."
     );
     let mut rows =
         vec![row(["bytes", "of the lock", "of the registry", "left after release", "keys left"])];
-    rows.push(row(["bare `SET key id NX PX`", &table::short(bare), "–", "–", "–"]));
-    for (name, seen) in [("a held lock", &held), ("a waiter", &waiting)] {
-        let [own, registry, left] = [seen.own, seen.registry, seen.left].map(table::short);
+    rows.push(row(["bare `SET key id NX PX`", &table::number(bare), "–", "–", "–"]));
+    for (name, mem) in [("a held lock", &held), ("a waiter", &waiting)] {
+        let [lock, registry, residue] = [mem.lock, mem.registry, mem.residue].map(table::number);
         rows.push(row([
             name,
-            &own,
+            &lock,
             &registry,
-            &left,
-            &seen.keys_left.join(" ").replace('\u{1}', "·"),
+            &residue,
+            &mem.keys_left.join(" ").replace('\u{1}', "·"),
         ]));
     }
-    let ratio = held.own / bare;
+    let ratio = held.lock / bare;
     let is_counter = |key: &String| key.ends_with("token");
-    let clean = |seen: &Seen| seen.left < 1.0 && seen.keys_left.iter().all(is_counter);
-    let [left, own, registry, waiter] =
-        [held.left.max(waiting.left), ratio, held.registry, waiting.own].map(table::short);
+    let is_clean = |mem: &MemoryUsage| mem.residue < 1.0 && mem.keys_left.iter().all(is_counter);
+    let [residue, actual, registry, waiter] =
+        [held.residue.max(waiting.residue), ratio, held.registry, waiting.lock].map(table::number);
     let checks = vec![
         Check::new(
             "bytes left for each lock or waiter after a release".into(),
             "0 (< 1)".into(),
-            left,
-            clean(&held) && clean(&waiting),
+            residue,
+            is_clean(&held) && is_clean(&waiting),
         ),
-        Check::new("a held lock against a bare SET".into(), "≤ 1.1 ×".into(), own, ratio <= 1.1),
+        Check::new("a held lock against a bare SET".into(), "≤ 1.1 ×".into(), actual, ratio <= 1.1),
         Check::new(
             "its bytes in the registry".into(),
             "≤ 130".into(),
@@ -75,31 +75,31 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
             "bytes of a waiter, registry apart".into(),
             "≤ 250".into(),
             waiter,
-            waiting.own <= 250.0,
+            waiting.lock <= 250.0,
         ),
     ];
-    Ok(Section { name: "memory/cross".into(), about, rows, checks, violations: Vec::new() })
+    Ok(Section { name: "memory/cross".into(), intro, rows, checks, violations: Vec::new() })
 }
 
 /// Bytes per lock or waiter. `residue` and `keys_left` are what remains after the release.
-struct Seen {
-    own: f64,
+struct MemoryUsage {
+    lock: f64,
     registry: f64,
-    left: f64,
+    residue: f64,
     keys_left: Vec<String>,
 }
 
 /// Returns the memory used by data, excluding transient connection buffers and Lua garbage.
-fn used(server: &mut Server) -> Result<f64, Fault> {
+fn used_memory(server: &mut Server) -> Result<f64, Error> {
     server.query::<()>(&["EVAL", "collectgarbage()", "0"])?;
-    let number = |server: &mut Server, field: &str| -> Result<f64, Fault> {
+    let info = |server: &mut Server, field: &str| -> Result<f64, Error> {
         Ok(server.info("memory", field)?.parse()?)
     };
-    Ok(number(server, "used_memory")? - number(server, "mem_clients_normal")?)
+    Ok(info(server, "used_memory")? - info(server, "mem_clients_normal")?)
 }
 
-fn registry(server: &mut Server) -> Result<f64, Fault> {
-    let keys: Vec<String> = server.query(&["KEYS", REGISTRIES])?;
+fn registry_bytes(server: &mut Server) -> Result<f64, Error> {
+    let keys: Vec<String> = server.query(&["KEYS", REGISTRY_PATTERN])?;
     let mut bytes = 0.0;
     for key in keys {
         bytes +=
@@ -109,27 +109,27 @@ fn registry(server: &mut Server) -> Result<f64, Fault> {
 }
 
 /// Waits until background writes and the rehashing of resized hash tables have finished.
-fn settle(server: &mut Server, slack: f64, quiet: Duration) -> Result<(), Fault> {
-    let patience = Instant::now() + Duration::from_secs(8);
+fn wait_until_stable(server: &mut Server, tolerance: f64, period: Duration) -> Result<(), Error> {
+    let deadline = Instant::now() + Duration::from_secs(8);
     let mut last = (0.0, 0.0);
-    let mut quiet_since = Instant::now();
-    while Instant::now() < patience && quiet_since.elapsed() < quiet {
+    let mut stable_since = Instant::now();
+    while Instant::now() < deadline && stable_since.elapsed() < period {
         sleep(Duration::from_millis(100));
-        let now = (registry(server)?, used(server)?);
-        if now.0 != last.0 || (now.1 - last.1).abs() > slack {
-            (last, quiet_since) = (now, Instant::now());
+        let current = (registry_bytes(server)?, used_memory(server)?);
+        if current.0 != last.0 || (current.1 - last.1).abs() > tolerance {
+            (last, stable_since) = (current, Instant::now());
         }
     }
     Ok(())
 }
 
-fn bare(count: usize) -> Result<f64, Fault> {
+fn measure_bare(count: usize) -> Result<f64, Error> {
     let mut server = Server::start()?;
-    fresh(&mut server)?;
-    let before = used(&mut server)?;
-    for from in (0..count).step_by(1_000) {
+    prepare_server(&mut server)?;
+    let before = used_memory(&mut server)?;
+    for start in (0..count).step_by(1_000) {
         let mut batch = redis::pipe();
-        for n in from..(from + 1_000).min(count) {
+        for n in start..(start + 1_000).min(count) {
             let id = format!("{n:032x}");
             batch
                 .cmd("SET")
@@ -142,64 +142,69 @@ fn bare(count: usize) -> Result<f64, Fault> {
         }
         batch.exec(server.connection())?;
     }
-    settle(&mut server, STILL, QUIET)?;
-    Ok((used(&mut server)? - before) / count as f64)
+    wait_until_stable(&mut server, IDLE_TOLERANCE, SETTLE_TIME)?;
+    Ok((used_memory(&mut server)? - before) / count as f64)
 }
 
-fn held(count: usize, options: &Options) -> Result<Seen, Fault> {
+fn measure_held(count: usize, options: &Options) -> Result<MemoryUsage, Error> {
     let keys: Vec<String> = (0..count).map(key).collect();
-    repeated(count, options, |server| {
-        let mut keeper = Keeper::start(server, Kind::Ours, keys.clone(), options)?;
-        let with = with(server, &mut keeper, "acquire")?;
-        keeper.step("release")?;
-        keeper.end()?;
-        Ok(with)
+    measure_warm(count, options, |server| {
+        let mut worker = StepWorker::start(server, Kind::Ours, keys.clone(), options)?;
+        let growth = run_step(server, &mut worker, "acquire")?;
+        worker.step("release")?;
+        worker.finish()?;
+        Ok(growth)
     })
 }
 
-fn waiting(count: usize, options: &Options) -> Result<Seen, Fault> {
-    repeated(count, options, |server| {
-        let mut holder = Keeper::start(server, Kind::OursAlone, vec![key(0)], options)?;
+fn measure_waiters(count: usize, options: &Options) -> Result<MemoryUsage, Error> {
+    measure_warm(count, options, |server| {
+        let mut holder = StepWorker::start(server, Kind::OursAlone, vec![key(0)], options)?;
         holder.step("acquire")?;
-        let mut waiters = Keeper::start(server, Kind::OursAlone, vec![key(0); count], options)?;
-        let with = with(server, &mut waiters, "wait")?;
+        let mut waiters = StepWorker::start(server, Kind::OursAlone, vec![key(0); count], options)?;
+        let growth = run_step(server, &mut waiters, "wait")?;
         waiters.step("release")?;
-        waiters.end()?;
+        waiters.finish()?;
         holder.step("release")?;
-        holder.end()?;
-        Ok(with)
+        holder.finish()?;
+        Ok(growth)
     })
 }
 
 /// Runs a step. Returns the bytes that it adds in total, and to the registries alone.
-fn with(server: &mut Server, keeper: &mut Keeper, step: &str) -> Result<(f64, f64), Fault> {
-    settle(server, LIVELY, QUIET)?;
-    let before = (used(server)?, registry(server)?);
-    keeper.step(step)?;
-    settle(server, LIVELY, WRITTEN)?;
-    Ok((used(server)? - before.0, registry(server)? - before.1))
+fn run_step(server: &mut Server, worker: &mut StepWorker, step: &str) -> Result<(f64, f64), Error> {
+    wait_until_stable(server, ACTIVE_TOLERANCE, SETTLE_TIME)?;
+    let before = (used_memory(server)?, registry_bytes(server)?);
+    worker.step(step)?;
+    wait_until_stable(server, ACTIVE_TOLERANCE, LONG_SETTLE_TIME)?;
+    Ok((used_memory(server)? - before.0, registry_bytes(server)? - before.1))
 }
 
 /// Runs `round` until a new server has grown its own buffers. Then runs it once more to measure the
 /// cost of `count` items and the memory that remains.
-fn repeated(
+fn measure_warm(
     count: usize,
     options: &Options,
-    once: impl Fn(&mut Server) -> Result<(f64, f64), Fault>,
-) -> Result<Seen, Fault> {
+    round: impl Fn(&mut Server) -> Result<(f64, f64), Error>,
+) -> Result<MemoryUsage, Error> {
     let mut server = Server::start()?;
-    fresh(&mut server)?;
+    prepare_server(&mut server)?;
     for _ in 0..if options.quick { 1 } else { 2 } {
-        once(&mut server)?;
+        round(&mut server)?;
     }
     // The server checks the buffers of its connections once a second.
-    settle(&mut server, STILL, WRITTEN)?;
-    let before = used(&mut server)?;
-    let (all, registry) = once(&mut server)?;
-    settle(&mut server, STILL, WRITTEN)?;
-    let each = |bytes: f64| bytes / count as f64;
-    let left = (used(&mut server)? - before).max(0.0);
+    wait_until_stable(&mut server, IDLE_TOLERANCE, LONG_SETTLE_TIME)?;
+    let before = used_memory(&mut server)?;
+    let (total, registry) = round(&mut server)?;
+    wait_until_stable(&mut server, IDLE_TOLERANCE, LONG_SETTLE_TIME)?;
+    let per_item = |bytes: f64| bytes / count as f64;
+    let residue = (used_memory(&mut server)? - before).max(0.0);
     let mut keys_left: Vec<String> = server.query(&["KEYS", "*"])?;
     keys_left.sort();
-    Ok(Seen { own: each(all - registry), registry: each(registry), left: each(left), keys_left })
+    Ok(MemoryUsage {
+        lock: per_item(total - registry),
+        registry: per_item(registry),
+        residue: per_item(residue),
+        keys_left,
+    })
 }

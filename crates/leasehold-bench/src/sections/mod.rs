@@ -17,27 +17,27 @@ pub mod stores;
 mod zookeeper_lock;
 
 use crate::contenders::Kind;
-use crate::keeper::Status;
 use crate::placement::Placement;
 use crate::run::Process;
 use crate::server::Server;
+use crate::step_worker::Status;
 use crate::table::Section;
 use crate::worker::Spec;
-use crate::{Fault, Options};
+use crate::{Error, Options};
 
 /// The function that measures a section.
-pub type Measure = fn(&mut Server, &Options) -> Result<Section, Fault>;
+pub type MeasureFn = fn(&mut Server, &Options) -> Result<Section, Error>;
 
 /// All sections, with the names that `--only` is matched against.
-pub const ALL: &[(&str, Measure)] = &[
+pub const ALL: &[(&str, MeasureFn)] = &[
     ("control/cross", control::measure),
     ("rival/cross", rival::measure),
     ("queue/cross", queue::measure),
     ("idle/cross", idle::measure),
     ("held/cross", held::measure),
     ("memory/cross", memory::measure),
-    ("redlock-distance/cross", redlock::distance),
-    ("redlock-crowd/cross", redlock::crowd),
+    ("redlock-distance/cross", redlock::measure_distance),
+    ("redlock-crowd/cross", redlock::measure_crowd),
     #[cfg(feature = "rivals")]
     ("stores/cross", stores::measure),
     #[cfg(feature = "rivals")]
@@ -45,40 +45,40 @@ pub const ALL: &[(&str, Measure)] = &[
 ];
 
 /// A client process that executes one step at a time.
-pub struct Keeper(Process);
+pub struct StepWorker(Process);
 
-impl Keeper {
+impl StepWorker {
     /// Starts a process, and waits until it is connected.
     pub fn start(
         server: &Server,
         kind: Kind,
         keys: Vec<String>,
         options: &Options,
-    ) -> Result<Keeper, Fault> {
+    ) -> Result<StepWorker, Error> {
         let spec = Spec { kind, url: server.url(), keys, workers: options.workers };
-        let mut keeper = Keeper(Process::start("step-worker", &spec)?);
-        keeper.hear()?;
-        Ok(keeper)
+        let mut worker = StepWorker(Process::start("step-worker", &spec)?);
+        worker.read_status()?;
+        Ok(worker)
     }
 
     /// Sends one step to the process, and waits for its status.
-    pub fn step(&mut self, step: &str) -> Result<Status, Fault> {
-        self.0.tell(step)?;
-        self.hear()
+    pub fn step(&mut self, step: &str) -> Result<Status, Error> {
+        self.0.send_line(step)?;
+        self.read_status()
     }
 
-    fn hear(&mut self) -> Result<Status, Fault> {
-        Ok(serde_json::from_str(&self.0.hear()?)?)
+    fn read_status(&mut self) -> Result<Status, Error> {
+        Ok(serde_json::from_str(&self.0.read_line()?)?)
     }
 
-    pub fn end(self) -> Result<(), Fault> {
-        self.0.end()
+    pub fn finish(self) -> Result<(), Error> {
+        self.0.finish()
     }
 }
 
 /// Flushes the server, and pins it to its own CPU.
-pub fn fresh(server: &mut Server) -> Result<(), Fault> {
-    server.place(Placement::Cross)?;
+pub fn prepare_server(server: &mut Server) -> Result<(), Error> {
+    server.pin(Placement::Cross)?;
     server.reset()
 }
 

@@ -3,22 +3,22 @@
 use super::{Section, row};
 use crate::contenders::Kind;
 use crate::placement::Placement;
-use crate::record::Hold;
-use crate::run::{Outcome, Shape, run};
+use crate::record::HoldTime;
+use crate::run::{Outcome, Workload, run};
 use crate::server::Server;
 use crate::stats::{ratios, spread};
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use std::time::Duration;
 
-const SHORT: usize = 10;
-const LONG: usize = 10_000;
+const SHORT_QUEUE: usize = 10;
+const LONG_QUEUE: usize = 10_000;
 
 /// Measures both queue lengths in alternating runs.
-pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
+pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error> {
     let mut section = Section {
         name: "queue/cross".into(),
-        about: "Server CPU time per hand-off, with 10 and with 10 000 tasks of one process in its queue \
+        intro: "Server CPU time per hand-off, with 10 and with 10 000 tasks of one process in its queue \
                 (no local queue), including their heartbeats."
             .into(),
         rows: vec![row([
@@ -41,29 +41,29 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
             (false, _) => 5,
         };
         for _ in 0..options.repeat.unwrap_or(repeats) {
-            short.push(run(server, kind, &shape(SHORT, options.quick), options)?);
-            long.push(run(server, kind, &shape(LONG, options.quick), options)?);
+            short.push(run(server, kind, &workload(SHORT_QUEUE, options.quick), options)?);
+            long.push(run(server, kind, &workload(LONG_QUEUE, options.quick), options)?);
         }
-        let broken = short.iter().chain(&long).flat_map(|outcome| &outcome.violations);
+        let violations = short.iter().chain(&long).flat_map(|outcome| &outcome.violations);
         section
             .violations
-            .extend(broken.map(|violation| format!("queue/cross, {kind}: {violation}")));
-        let each = |outcomes: &[Outcome], of: fn(&Outcome) -> f64| {
-            outcomes.iter().map(of).collect::<Vec<f64>>()
+            .extend(violations.map(|violation| format!("queue/cross, {kind}: {violation}")));
+        let values = |outcomes: &[Outcome], metric: fn(&Outcome) -> f64| {
+            outcomes.iter().map(metric).collect::<Vec<f64>>()
         };
         let cost = |outcome: &Outcome| outcome.server_cpu * 100.0;
-        let ratio = ratios(&each(&long, cost), &each(&short, cost));
-        let shown = [(&short, cost as fn(&Outcome) -> f64), (&long, cost)]
-            .map(|(of, what)| table::median(&each(of, what)));
+        let ratio = ratios(&values(&long, cost), &values(&short, cost));
+        let costs = [(&short, cost as fn(&Outcome) -> f64), (&long, cost)]
+            .map(|(r, metric)| table::median(&values(r, metric)));
         let requests =
-            [&short, &long].map(|of| table::median(&each(of, |outcome| outcome.requests)));
-        let rate = [&short, &long].map(|of| table::median(&each(of, |outcome| outcome.hand_offs)));
-        let of = table::ratio(&ratio);
+            [&short, &long].map(|r| table::median(&values(r, |outcome| outcome.requests)));
+        let rate = [&short, &long].map(|r| table::median(&values(r, |outcome| outcome.hand_offs)));
+        let ratio_text = table::ratio(&ratio);
         section.rows.push(row([
             kind.name(),
-            &shown[0],
-            &shown[1],
-            &of,
+            &costs[0],
+            &costs[1],
+            &ratio_text,
             &requests[0],
             &requests[1],
             &rate[0],
@@ -71,29 +71,29 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
         ]));
         if kind == Kind::OursAlone {
             let passed = spread(&ratio).is_some_and(|ratio| ratio.median <= 1.5);
-            let what = "server time per hand-off, 10 000 waiters against 10";
-            section.checks.push(Check::new(what.into(), "≤ 1.5 ×".into(), of, passed));
+            let name = "server time per hand-off, 10 000 waiters against 10";
+            section.checks.push(Check::new(name.into(), "≤ 1.5 ×".into(), ratio_text, passed));
         }
     }
     Ok(section)
 }
 
-fn shape(tasks: usize, quick: bool) -> Shape {
+fn workload(tasks: usize, quick: bool) -> Workload {
     let ms = Duration::from_millis;
-    let warm = match tasks {
+    let warmup = match tasks {
         // By then every waiter must be in the queue.
-        LONG => ms(1_800),
+        LONG_QUEUE => ms(1_800),
         _ => ms(200),
     };
-    let time = if quick { ms(500) } else { ms(1_000) };
-    Shape {
+    let duration = if quick { ms(500) } else { ms(1_000) };
+    Workload {
         placement: Placement::Cross,
         processes: 1,
         tasks,
         rival_tasks: None,
         one_key: true,
-        hold: Hold::NONE,
-        warm,
-        time,
+        hold: HoldTime::NONE,
+        warmup,
+        duration,
     }
 }

@@ -4,54 +4,54 @@ use super::{Section, row};
 use crate::server::Server;
 use crate::stats::{percentile, spread};
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use leasehold::Client;
 use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
 use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
-const AWAY: Duration = Duration::from_millis(5);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Failure {
     Frozen,
     Killed,
 }
 
 /// Each case: name, number of servers, failure of a minority, and index of its baseline case.
-const CASES: [(&str, usize, Option<Fate>, usize); 6] = [
+const CASES: [(&str, usize, Option<Failure>, usize); 6] = [
     ("one, by `redis://`", 1, None, 0),
     ("three", 3, None, 0),
     ("five", 5, None, 0),
-    ("three, one of them frozen", 3, Some(Fate::Frozen), 1),
-    ("three, one of them killed", 3, Some(Fate::Killed), 1),
-    ("five, two of them frozen", 5, Some(Fate::Frozen), 2),
+    ("three, one of them frozen", 3, Some(Failure::Frozen), 1),
+    ("three, one of them killed", 3, Some(Failure::Killed), 1),
+    ("five, two of them frozen", 5, Some(Failure::Frozen), 2),
 ];
 
 /// Measures an uncontended acquire and release on distant servers.
-pub fn distance(_: &mut Server, options: &Options) -> Result<Section, Fault> {
+pub fn measure_distance(_: &mut Server, options: &Options) -> Result<Section, Error> {
     let mut section = Section {
         name: "redlock-distance/cross".into(),
-        about: "An uncontended acquire and release on servers that are 5 ms away in each direction. The best p50 of all repetitions."
+        intro: "An uncontended acquire and release on servers that are 5 ms away in each direction. The best p50 of all repetitions."
             .into(),
         rows: vec![row(["servers", "p50", "×", "of"])],
         ..Section::default()
     };
     let mut best = [f64::MAX; CASES.len()];
     for _ in 0..options.repeats() {
-        for (best, (_, count, fate, _)) in best.iter_mut().zip(CASES) {
-            *best = best.min(cycle(count, fate, options)?);
+        for (best, (_, count, failure, _)) in best.iter_mut().zip(CASES) {
+            *best = best.min(median_cycle(count, failure, options)?);
         }
     }
     for (p50, (servers, _, _, base)) in best.into_iter().zip(CASES) {
         let (ratio, base) = (p50 / best[base], CASES[base].0);
-        section.rows.push(row([servers, &table::time(p50), &table::short(ratio), base]));
+        section.rows.push(row([servers, &table::time(p50), &table::number(ratio), base]));
         if servers != base {
-            let what = format!("redlock: {servers}, against {base}, lock and release");
+            let name = format!("redlock: {servers}, against {base}, lock and release");
             section.checks.push(Check::new(
-                what,
+                name,
                 "≤ 1.2 ×".into(),
-                table::short(ratio),
+                table::number(ratio),
                 ratio <= 1.2,
             ));
         }
@@ -60,9 +60,9 @@ pub fn distance(_: &mut Server, options: &Options) -> Result<Section, Fault> {
 }
 
 /// Returns the median nanoseconds per cycle on `count` servers. `failure` affects a minority.
-fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fault> {
+fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Result<f64, Error> {
     let mut servers =
-        (0..count).map(|_| Server::start()).collect::<Result<Vec<Server>, Fault>>()?;
+        (0..count).map(|_| Server::start()).collect::<Result<Vec<Server>, Error>>()?;
     let proxies: Vec<Proxy> = servers.iter().map(|server| Proxy::to(server.port())).collect();
     let hosts: Vec<String> =
         proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect();
@@ -74,19 +74,19 @@ fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fau
         .build()?;
     runtime.block_on(async {
         let lock = Client::connect(&url).await?.mutex("a")?;
-        proxies.iter().for_each(|proxy| proxy.delay(AWAY));
+        proxies.iter().for_each(|proxy| proxy.delay(ONE_WAY_DELAY));
         lock.acquire().await?.release().await?;
         let minority = (count - 1) / 2;
-        match fate {
-            Some(Fate::Frozen) => servers[..minority].iter().for_each(Server::freeze),
-            Some(Fate::Killed) => drop(servers.drain(..minority)),
+        match failure {
+            Some(Failure::Frozen) => servers[..minority].iter().for_each(Server::freeze),
+            Some(Failure::Killed) => drop(servers.drain(..minority)),
             None => {}
         }
         let mut times = Vec::new();
         for _ in 0..if options.quick { 50 } else { 100 } {
-            let begun = Instant::now();
+            let started = Instant::now();
             lock.acquire().await?.release().await?;
-            times.push(u64::try_from(begun.elapsed().as_nanos())?);
+            times.push(u64::try_from(started.elapsed().as_nanos())?);
         }
         times.sort_unstable();
         Ok(percentile(&times, 0.5) as f64)
@@ -94,24 +94,24 @@ fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fau
 }
 
 /// Measures many clients that contend for one lock, alternating with the published algorithm.
-pub fn crowd(_: &mut Server, options: &Options) -> Result<Section, Fault> {
+pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error> {
     let mut section = Section {
         name: "redlock-crowd/cross".into(),
-        about: "Clients hold one lock on three servers for 10 ms each. The peer is the published algorithm, which pauses for 50 to \
+        intro: "Clients hold one lock on three servers for 10 ms each. The peer is the published algorithm, which pauses for 50 to \
                  250 ms after a failed round."
             .into(),
         rows: vec![row(["clients", "grants/s", "× published", "p99 wait", "published", "×"])],
         ..Section::default()
     };
-    let time = Duration::from_secs(if options.quick { 2 } else { 10 });
+    let duration = Duration::from_secs(if options.quick { 2 } else { 10 });
     for count in [8, 64] {
-        let servers = (0..3).map(|_| Server::start()).collect::<Result<Vec<Server>, Fault>>()?;
+        let servers = (0..3).map(|_| Server::start()).collect::<Result<Vec<Server>, Error>>()?;
         let ports: Vec<u16> = servers.iter().map(Server::port).collect();
         let hosts: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let url = format!("redlock://{}", hosts.join(","));
         let runs = (0..options.repeats()).map(|_| {
-            let published = contend((count, time), |number| textbook(&ports, number));
-            (contend((count, time), |_| ours(&url)), published)
+            let published = contend((count, duration), |number| textbook(&ports, number));
+            (contend((count, duration), |_| our_client(&url)), published)
         });
         let runs: Vec<_> = runs.collect();
         let median = |values: Vec<f64>| spread(&values).map_or(0.0, |spread| spread.median);
@@ -133,17 +133,17 @@ pub fn crowd(_: &mut Server, options: &Options) -> Result<Section, Fault> {
             &table::time(published_p99),
             &table::ratio(&waits),
         ]));
-        let what =
-            |figure| format!("redlock: {count} clients against the published algorithm, {figure}");
-        let (seen, passed) = (table::ratio(&grants), median(grants) >= 0.8);
-        section.checks.push(Check::new(what("grants/s"), "≥ 0.8 ×".into(), seen, passed));
-        let (seen, passed) = (table::ratio(&waits), median(waits) <= 0.5);
-        section.checks.push(Check::new(what("p99 wait"), "≤ 0.5 ×".into(), seen, passed));
+        let name =
+            |metric| format!("redlock: {count} clients against the published algorithm, {metric}");
+        let (actual, passed) = (table::ratio(&grants), median(grants) >= 0.8);
+        section.checks.push(Check::new(name("grants/s"), "≥ 0.8 ×".into(), actual, passed));
+        let (actual, passed) = (table::ratio(&waits), median(waits) <= 0.5);
+        section.checks.push(Check::new(name("p99 wait"), "≤ 0.5 ×".into(), actual, passed));
     }
     Ok(section)
 }
 
-fn ours(url: &str) -> Cycle {
+fn our_client(url: &str) -> Cycle {
     let client = leasehold::blocking::Client::connect(url).expect("the test servers are up");
     let lock = client.mutex("ours").expect("the name is valid");
     crowd::client(

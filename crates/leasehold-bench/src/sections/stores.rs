@@ -6,16 +6,16 @@ use super::{Section, row};
 use crate::server::Server;
 use crate::stats::{percentile, spread};
 use crate::thresholds::Check;
-use crate::{Fault, Options, table};
+use crate::{Error, Options, table};
 use leasehold::Client;
 use mysql_async::prelude::Queryable;
 use std::time::{Duration, Instant};
 
-const CROWD: usize = 16;
+const CONTENDING_CLIENTS: usize = 16;
 
 /// Measures each store on a dedicated server.
-pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
-    let head = [
+pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
+    let header = [
         "store",
         "native lock",
         "cycles/s",
@@ -24,13 +24,13 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
         "in round trips",
         "longest wait / mean",
     ];
-    let about = "One task acquires and releases, alternating with the store's native lock. Then two clients hand a lock to each \
+    let intro = "One task acquires and releases, alternating with the store's native lock. Then two clients hand a lock to each \
                  other, and then 16 clients contend for it; the first quarter of their waits is warm-up. An uncontended cycle is two \
                  round trips. The native locks of SQL servers live in memory, and do not survive a lost connection or a restart.";
     let mut section = Section {
         name: "stores/cross".into(),
-        about: about.into(),
-        rows: vec![row(head)],
+        intro: intro.into(),
+        rows: vec![row(header)],
         ..Section::default()
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -39,183 +39,183 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
         .build()?;
     runtime.block_on(async {
         let server = leasehold_testkit::postgres::PostgresServer::start();
-        let mut own = OwnLock::postgres(&server.url()).await?;
-        let figures = measure_one(&mut own, &server.url(), options).await?;
-        add(&mut section, &own, &figures);
+        let mut native = NativeLock::postgres(&server.url()).await?;
+        let stats = compare(&mut native, &server.url(), options).await?;
+        add_results(&mut section, &native, &stats);
         drop(server);
         let server = leasehold_testkit::mysql::MysqlServer::start();
         server.query("CREATE DATABASE app");
-        let mut own = OwnLock::Mysql(mysql_async::Conn::from_url(server.url("app")).await?);
-        let figures = measure_one(&mut own, &server.url("app"), options).await?;
-        add(&mut section, &own, &figures);
+        let mut native = NativeLock::Mysql(mysql_async::Conn::from_url(server.url("app")).await?);
+        let stats = compare(&mut native, &server.url("app"), options).await?;
+        add_results(&mut section, &native, &stats);
         drop(server);
         let server = leasehold_testkit::etcd::EtcdServer::start();
-        let mut own = OwnLock::Etcd(EtcdLock::connect(server.port()).await?);
-        let figures = measure_one(&mut own, &server.url(), options).await?;
-        add(&mut section, &own, &figures);
+        let mut native = NativeLock::Etcd(EtcdLock::connect(server.port()).await?);
+        let stats = compare(&mut native, &server.url(), options).await?;
+        add_results(&mut section, &native, &stats);
         drop(server);
         let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
-        let mut own = OwnLock::Zookeeper(ZookeeperLock::connect(server.port()).await?);
-        let figures = measure_one(&mut own, &server.url(), options).await?;
-        add(&mut section, &own, &figures);
+        let mut native = NativeLock::Zookeeper(ZookeeperLock::connect(server.port()).await?);
+        let stats = compare(&mut native, &server.url(), options).await?;
+        add_results(&mut section, &native, &stats);
         Ok(section)
     })
 }
 
-enum OwnLock {
+enum NativeLock {
     Postgres(tokio_postgres::Client, [tokio_postgres::Statement; 2]),
     Mysql(mysql_async::Conn),
     Etcd(EtcdLock),
     Zookeeper(ZookeeperLock),
 }
 
-impl OwnLock {
-    async fn postgres(url: &str) -> Result<OwnLock, Fault> {
+impl NativeLock {
+    async fn postgres(url: &str) -> Result<NativeLock, Error> {
         let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
         tokio::spawn(connection);
         let (lock, unlock) = ("SELECT pg_advisory_lock(7)", "SELECT pg_advisory_unlock(7)");
         let statements = [client.prepare(lock).await?, client.prepare(unlock).await?];
-        Ok(OwnLock::Postgres(client, statements))
+        Ok(NativeLock::Postgres(client, statements))
     }
 
     /// Returns the name of the store, and that of this lock in the store's documentation.
     fn names(&self) -> [&'static str; 2] {
         match self {
-            OwnLock::Postgres(..) => ["PostgreSQL", "pg_advisory_lock"],
-            OwnLock::Mysql(_) => ["MariaDB", "GET_LOCK"],
-            OwnLock::Etcd(_) => ["etcd", "lock service"],
-            OwnLock::Zookeeper(_) => ["ZooKeeper", "numbered nodes"],
+            NativeLock::Postgres(..) => ["PostgreSQL", "pg_advisory_lock"],
+            NativeLock::Mysql(_) => ["MariaDB", "GET_LOCK"],
+            NativeLock::Etcd(_) => ["etcd", "lock service"],
+            NativeLock::Zookeeper(_) => ["ZooKeeper", "numbered nodes"],
         }
     }
 
     /// Returns the target throughput ratio, or `None` if this lock's guarantees differ too much.
-    fn least(&self) -> Option<f64> {
-        matches!(self, OwnLock::Etcd(_) | OwnLock::Zookeeper(_)).then_some(0.8)
+    fn min_ratio(&self) -> Option<f64> {
+        matches!(self, NativeLock::Etcd(_) | NativeLock::Zookeeper(_)).then_some(0.8)
     }
 
-    async fn lock_and_release(&mut self) -> Result<(), Fault> {
+    async fn lock_and_release(&mut self) -> Result<(), Error> {
         match self {
-            OwnLock::Postgres(client, statements) => {
+            NativeLock::Postgres(client, statements) => {
                 client.execute(&statements[0], &[]).await?;
                 client.execute(&statements[1], &[]).await?;
             }
-            OwnLock::Mysql(conn) => {
+            NativeLock::Mysql(conn) => {
                 conn.query_drop("DO GET_LOCK('a', 10)").await?;
                 conn.query_drop("DO RELEASE_LOCK('a')").await?;
             }
-            OwnLock::Etcd(lock) => lock.lock_and_release().await?,
-            OwnLock::Zookeeper(lock) => lock.lock_and_release().await?,
+            NativeLock::Etcd(lock) => lock.lock_and_release().await?,
+            NativeLock::Zookeeper(lock) => lock.lock_and_release().await?,
         }
         Ok(())
     }
 }
 
-struct Figures {
+struct Stats {
     /// For each repetition: cycles per second, and their ratio to those of the native lock.
     cycles: Vec<f64>,
     ratios: Vec<f64>,
     /// The time from a release to the next grant.
     hand_off: Duration,
     /// The ratio of the longest wait to the mean.
-    unfair: f64,
+    wait_ratio: f64,
 }
 
-async fn measure_one(own: &mut OwnLock, url: &str, options: &Options) -> Result<Figures, Fault> {
-    let span = Duration::from_millis(if options.quick { 300 } else { 2_000 });
+async fn compare(native: &mut NativeLock, url: &str, options: &Options) -> Result<Stats, Error> {
+    let duration = Duration::from_millis(if options.quick { 300 } else { 2_000 });
     let lock = Client::connect(url).await?.mutex("free")?;
     let (mut cycles, mut ratios) = (Vec::new(), Vec::new());
     for _ in 0..options.repeats() {
-        let (begun, mut count) = (Instant::now(), 0_u32);
-        while begun.elapsed() < span {
+        let (started, mut count) = (Instant::now(), 0_u32);
+        while started.elapsed() < duration {
             lock.acquire().await?.release().await?;
             count += 1;
         }
-        let ours = f64::from(count) / begun.elapsed().as_secs_f64();
-        let (begun, mut count) = (Instant::now(), 0_u32);
-        while begun.elapsed() < span {
-            own.lock_and_release().await?;
+        let ours = f64::from(count) / started.elapsed().as_secs_f64();
+        let (started, mut count) = (Instant::now(), 0_u32);
+        while started.elapsed() < duration {
+            native.lock_and_release().await?;
             count += 1;
         }
         cycles.push(ours);
-        ratios.push(ours * begun.elapsed().as_secs_f64() / f64::from(count));
+        ratios.push(ours * started.elapsed().as_secs_f64() / f64::from(count));
     }
-    Ok(Figures {
+    Ok(Stats {
         cycles,
         ratios,
-        hand_off: hand_off(url, span).await?,
-        unfair: longest_wait(url, span * 2).await?,
+        hand_off: measure_hand_off(url, duration).await?,
+        wait_ratio: measure_wait_ratio(url, duration * 2).await?,
     })
 }
 
-fn add(section: &mut Section, own: &OwnLock, figures: &Figures) {
-    let [store, name] = own.names();
-    let median = |figures: &[f64]| spread(figures).map_or(0.0, |spread| spread.median);
-    let cycles = median(&figures.cycles);
-    let (trips, unfair) = (figures.hand_off.as_secs_f64() * cycles * 2.0, figures.unfair);
-    let hand_off = table::time(figures.hand_off.as_secs_f64() * 1e9);
-    let [cycles_text, trips_text, unfair_text] = [cycles, trips, unfair].map(table::short);
+fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
+    let [store, name] = native.names();
+    let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
+    let cycles = median(&stats.cycles);
+    let (trips, wait_ratio) = (stats.hand_off.as_secs_f64() * cycles * 2.0, stats.wait_ratio);
+    let hand_off = table::time(stats.hand_off.as_secs_f64() * 1e9);
+    let [cycles_text, trips_text, ratio_text] = [cycles, trips, wait_ratio].map(table::number);
     section.rows.push(row([
         store,
         name,
         &cycles_text,
-        &table::ratio(&figures.ratios),
+        &table::ratio(&stats.ratios),
         &hand_off,
         &trips_text,
-        &unfair_text,
+        &ratio_text,
     ]));
     // MySQL cannot notify, so a waiter polls every 10 ms.
     let allowed = 15.0 + if store == "MariaDB" { 0.010 * cycles * 2.0 } else { 0.0 };
-    let mut check = |what: &str, needed: String, seen: f64, passed: bool| {
+    let mut check = |label: &str, target: String, actual: f64, passed: bool| {
         section.checks.push(Check::new(
-            format!("stores: {store}, {what}"),
-            needed,
-            table::short(seen),
+            format!("stores: {store}, {label}"),
+            target,
+            table::number(actual),
             passed,
         ));
     };
     check("round trips from release to grant", format!("≤ {allowed:.0}"), trips, trips <= allowed);
-    check("longest wait against the mean", "≤ 3 ×".into(), unfair, unfair <= 3.0);
-    if let Some(least) = own.least() {
-        let ratio = median(&figures.ratios);
-        check("cycles against its own lock", format!("≥ {least} ×"), ratio, ratio >= least);
+    check("longest wait against the mean", "≤ 3 ×".into(), wait_ratio, wait_ratio <= 3.0);
+    if let Some(min) = native.min_ratio() {
+        let ratio = median(&stats.ratios);
+        check("cycles against its own lock", format!("≥ {min} ×"), ratio, ratio >= min);
     }
 }
 
 /// Returns the median time from a release to the grant for a waiter of another client.
-async fn hand_off(url: &str, span: Duration) -> Result<Duration, Fault> {
+async fn measure_hand_off(url: &str, duration: Duration) -> Result<Duration, Error> {
     let clients = [Client::connect(url).await?, Client::connect(url).await?];
-    let (begun, mut gaps) = (Instant::now(), Vec::new());
+    let (started, mut latencies) = (Instant::now(), Vec::new());
     let mut guard = clients[0].mutex("passed:on")?.acquire().await?;
-    while begun.elapsed() < span {
-        let next = clients[(gaps.len() + 1) % 2].mutex("passed:on")?;
+    while started.elapsed() < duration {
+        let next = clients[(latencies.len() + 1) % 2].mutex("passed:on")?;
         let waiting =
             tokio::spawn(async move { next.acquire().await.map(|guard| (guard, Instant::now())) });
         while clients[0].inspect("passed:on").await?.waiters.is_empty() {}
         let released = Instant::now();
         guard.release().await?;
         let (next, granted) = waiting.await??;
-        gaps.push(u64::try_from((granted - released).as_nanos())?);
+        latencies.push(u64::try_from((granted - released).as_nanos())?);
         guard = next;
     }
     guard.release().await?;
-    gaps.sort_unstable();
-    Ok(Duration::from_nanos(percentile(&gaps, 0.5)))
+    latencies.sort_unstable();
+    Ok(Duration::from_nanos(percentile(&latencies, 0.5)))
 }
 
 /// Returns the ratio of the longest wait to the mean wait while several clients contend.
-async fn longest_wait(url: &str, span: Duration) -> Result<f64, Fault> {
+async fn measure_wait_ratio(url: &str, duration: Duration) -> Result<f64, Error> {
     // Servers are slow at first, and all clients start at once.
-    let (counts_from, end) = (Instant::now() + span / 4, Instant::now() + span);
+    let (warmup_end, end) = (Instant::now() + duration / 4, Instant::now() + duration);
     let mut tasks = Vec::new();
-    for _ in 0..CROWD {
+    for _ in 0..CONTENDING_CLIENTS {
         let lock = Client::connect(url).await?.mutex("wanted")?;
         tasks.push(tokio::spawn(async move {
             let mut waits = Vec::new();
             while Instant::now() < end {
-                let asked = Instant::now();
+                let requested = Instant::now();
                 let guard = lock.acquire().await?;
-                if asked >= counts_from {
-                    waits.push(asked.elapsed().as_secs_f64());
+                if requested >= warmup_end {
+                    waits.push(requested.elapsed().as_secs_f64());
                 }
                 guard.release().await?;
             }
@@ -224,10 +224,10 @@ async fn longest_wait(url: &str, span: Duration) -> Result<f64, Fault> {
     }
     let (mut waits, mut locks) = (Vec::new(), Vec::new());
     for task in tasks {
-        let (waited, lock) = task.await??;
+        let (task_waits, lock) = task.await??;
         // Keep the client open: its shutdown would disturb those that still wait.
         locks.push(lock);
-        waits.extend(waited);
+        waits.extend(task_waits);
     }
     let mean = waits.iter().sum::<f64>() / waits.len() as f64;
     Ok(waits.into_iter().fold(0.0, f64::max) / mean)

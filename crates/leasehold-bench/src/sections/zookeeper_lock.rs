@@ -1,6 +1,6 @@
 //! ZooKeeper's lock recipe: each client creates a sequential node, and the lowest holds the lock.
 
-use crate::Fault;
+use crate::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -10,13 +10,13 @@ pub struct ZookeeperLock {
 
 const CREATE: i32 = 1;
 const DELETE: i32 = 2;
-const CHILDREN: i32 = 8;
+const GET_CHILDREN: i32 = 8;
 
 /// Grants all permissions to everyone.
-const RIGHTS: &[u8] = b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone";
+const OPEN_ACL: &[u8] = b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone";
 
 impl ZookeeperLock {
-    pub async fn connect(port: u16) -> Result<ZookeeperLock, Fault> {
+    pub async fn connect(port: u16) -> Result<ZookeeperLock, Error> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         let mut lock = ZookeeperLock { stream };
@@ -26,19 +26,19 @@ impl ZookeeperLock {
                 .concat(),
         )
         .await?;
-        lock.request(CREATE, &[&text("/own"), &text("")[..], RIGHTS, &[0; 4]].concat()).await?;
+        lock.request(CREATE, &[&frame("/own"), &frame("")[..], OPEN_ACL, &[0; 4]].concat()).await?;
         Ok(lock)
     }
 
-    pub async fn lock_and_release(&mut self) -> Result<(), Fault> {
+    pub async fn lock_and_release(&mut self) -> Result<(), Error> {
         // Create an ephemeral sequential node.
         let node = self
             .request(
                 CREATE,
-                &[&text("/own/lock-"), &text("")[..], RIGHTS, &3_i32.to_be_bytes()].concat(),
+                &[&frame("/own/lock-"), &frame("")[..], OPEN_ACL, &3_i32.to_be_bytes()].concat(),
             )
             .await?;
-        let children = self.request(CHILDREN, &[&text("/own")[..], &[0]].concat()).await?;
+        let children = self.request(GET_CHILDREN, &[&frame("/own")[..], &[0]].concat()).await?;
         if children[..4] != 1_i32.to_be_bytes() {
             return Err("another client uses the lock".into());
         }
@@ -47,17 +47,17 @@ impl ZookeeperLock {
     }
 
     /// Returns the reply without its header: xid, zxid and error code.
-    async fn request(&mut self, kind: i32, body: &[u8]) -> Result<Vec<u8>, Fault> {
+    async fn request(&mut self, op: i32, body: &[u8]) -> Result<Vec<u8>, Error> {
         let reply =
-            self.exchange(&[&1_i32.to_be_bytes()[..], &kind.to_be_bytes(), body].concat()).await?;
+            self.exchange(&[&1_i32.to_be_bytes()[..], &op.to_be_bytes(), body].concat()).await?;
         match reply.get(12..16) {
             Some([0, 0, 0, 0]) => Ok(reply[16..].to_vec()),
             _ => Err("ZooKeeper rejected a request".into()),
         }
     }
 
-    async fn exchange(&mut self, message: &[u8]) -> Result<Vec<u8>, Fault> {
-        self.stream.write_all(&text(message)).await?;
+    async fn exchange(&mut self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        self.stream.write_all(&frame(message)).await?;
         let mut reply = vec![0; usize::try_from(self.stream.read_i32().await?)?];
         self.stream.read_exact(&mut reply).await?;
         Ok(reply)
@@ -65,7 +65,7 @@ impl ZookeeperLock {
 }
 
 /// Prefixes `bytes` with their length.
-fn text(bytes: impl AsRef<[u8]>) -> Vec<u8> {
+fn frame(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let bytes = bytes.as_ref();
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
 }

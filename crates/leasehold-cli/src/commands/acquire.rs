@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long past `--wait` the store may take to confirm that the lock is detached.
-const CONFIRMED: Duration = Duration::from_secs(5);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
 struct AcquireOutput {
@@ -31,10 +31,10 @@ struct AcquireOutput {
 
 /// Acquires and detaches the lock, and prints its claim id.
 pub fn acquire(args: Acquire) -> Result<Code, Fault> {
-    let (granted, waiting) = (grant(&args), args.waiting.to_options());
-    let is_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
-    let answer = match granted.map_err(|fault| waiting.apply_busy_exit(fault)) {
-        Ok(answer) => answer,
+    let (result, waiting) = (try_acquire(&args), args.waiting.to_options());
+    let is_busy = matches!(&result, Err(fault) if fault.code == exit::BUSY);
+    let output = match result.map_err(|fault| waiting.apply_busy_exit(fault)) {
+        Ok(output) => output,
         Err(fault) => {
             if !args.json {
                 fail_eval(fault.code)?;
@@ -44,27 +44,27 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
         }
     };
     let text = if args.json {
-        to_json(&answer)
+        to_json(&output)
     } else {
-        format!("claim={}\ntoken={}\n", answer.claim, answer.token)
+        format!("claim={}\ntoken={}\n", output.claim, output.token)
     };
     // A closed pipe is an error too: without the claim id, the lock could not be released.
     if let Err(error) = write_all(&text) {
-        let ended = block_on(give_back(&answer)).is_ok();
-        let so = if ended {
+        let is_released = block_on(release(&output)).is_ok();
+        let outcome = if is_released {
             "so the lock was released"
         } else {
             "and the lock is held until its TTL expires"
         };
-        let message = format!("the claim could not be printed ({error}), {so}");
+        let message = format!("the claim could not be printed ({error}), {outcome}");
         return Err(Fault::new(exit::UNAVAILABLE, message));
     }
     Ok(exit::OK)
 }
 
-async fn give_back(answer: &AcquireOutput) -> Result<(), Fault> {
-    let client = answer.store.connect(None).await?;
-    client.claimed(&answer.name, parse_claim(&answer.claim)?)?.release().await?;
+async fn release(output: &AcquireOutput) -> Result<(), Fault> {
+    let client = output.store.connect(None).await?;
+    client.claimed(&output.name, parse_claim(&output.claim)?)?.release().await?;
     disconnect(client).await;
     Ok(())
 }
@@ -80,14 +80,14 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
     print(&if code == exit::OK { "exit 0\n".into() } else { format!("(exit {code})\n") })
 }
 
-fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
+fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
     let store = Store::choose(&args.store.to_options())?;
     if store.fallback().is_some() {
-        let why = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
-        return Err(Fault::usage(why));
+        let message = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
+        return Err(Fault::usage(message));
     }
-    let detached = block_on(detach(args, &store))?;
+    let detached = block_on(acquire_and_detach(args, &store))?;
     Ok(AcquireOutput {
         name: detached.resource.to_string(),
         claim: detached.claim.to_string(),
@@ -97,7 +97,7 @@ fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
     })
 }
 
-async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
+async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
     let signals = Signals::open().map_err(os_fault)?;
     let lock = args.policy.to_options(args.share.into());
     let request = LockRequest {
@@ -120,7 +120,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
             return Err(fault);
         }
     };
-    let limit = client.time_left().unwrap_or(Duration::MAX).saturating_add(CONFIRMED);
+    let limit = client.time_left().unwrap_or(Duration::MAX).saturating_add(DETACH_TIMEOUT);
     // If the store stops responding, `detach` takes a whole TTL. Dropping it releases the lock.
     let detaching = async {
         let detached = timeout(limit, guard.detach()).await;

@@ -8,8 +8,8 @@ use clap::CommandFactory;
 
 /// Prints the completion script.
 pub fn completions(args: Completions) -> Result<Code, Fault> {
-    let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "leasehold", &mut text);
-    print(&String::from_utf8_lossy(&text))?;
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut Cli::command(), "leasehold", &mut script);
+    print(&String::from_utf8_lossy(&script))?;
     Ok(exit::OK)
 }

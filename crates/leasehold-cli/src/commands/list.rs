@@ -13,13 +13,13 @@ use leasehold::Client;
 /// Prints all locks whose name matches.
 pub fn list(args: List) -> Result<Code, Fault> {
     let store = choose_store(&args.store.to_options())?;
-    let mut seen = request_once(store.connect_read_only(), Client::list)?;
+    let mut locks = request_once(store.connect_read_only(), Client::list)?;
     if let Some(pattern) = &args.pattern {
-        seen.retain(|seen| matches(pattern, seen.resource.as_str()));
+        locks.retain(|lock| matches(pattern, lock.resource.as_str()));
     }
     if args.json {
-        print_json(&seen.iter().map(LockView::from).collect::<Vec<_>>())?;
-    } else if seen.is_empty() {
+        print_json(&locks.iter().map(LockView::from).collect::<Vec<_>>())?;
+    } else if locks.is_empty() {
         print("no lock is held or waited for\n")?;
         if !args.store.quiet && store.is_redis() && !store.url().contains("prefix=") {
             print_message(
@@ -27,7 +27,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
             );
         }
     } else {
-        print(&view::list_table(&seen))?;
+        print(&view::list_table(&locks))?;
     }
     Ok(exit::OK)
 }

@@ -10,8 +10,8 @@ use clap_mangen::Man;
 /// Prints the main man page, or writes it and one per subcommand into a directory.
 pub fn man(args: args::Man) -> Result<Code, Fault> {
     if let Some(dir) = args.dir {
-        let wrong = |error| Fault::usage(format!("{}: {error}", dir.display()));
-        clap_mangen::generate_to(Cli::command(), &dir).map_err(wrong)?;
+        let to_fault = |error| Fault::usage(format!("{}: {error}", dir.display()));
+        clap_mangen::generate_to(Cli::command(), &dir).map_err(to_fault)?;
         return Ok(exit::OK);
     }
     let mut text = Vec::new();

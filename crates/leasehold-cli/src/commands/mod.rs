@@ -23,8 +23,8 @@ use crate::output::exit::Code;
 use crate::output::stderr::print_message;
 
 /// Executes the subcommand, and returns the exit code.
-pub fn perform(command: Command) -> Code {
-    let answer = match command {
+pub fn execute(command: Command) -> Code {
+    let result = match command {
         Command::Run(args) => Ok(run::run(args)),
         Command::Elect(args) => Ok(elect::elect(args)),
         Command::Acquire(args) => acquire::acquire(args),
@@ -42,7 +42,7 @@ pub fn perform(command: Command) -> Code {
         Command::Completions(args) => completions::completions(args),
         Command::Man(args) => man::man(args),
     };
-    answer.unwrap_or_else(|fault| {
+    result.unwrap_or_else(|fault| {
         print_message(fault.message);
         fault.code
     })

@@ -24,31 +24,32 @@ struct ReleaseOutput<'a> {
 /// Releases the given claim, or without one revokes the lock.
 pub fn release(args: Release) -> Result<Code, Fault> {
     match &args.claim {
-        Some(text) => own(&args, text),
-        None => force(&args),
+        Some(claim_id) => release_claim(&args, claim_id),
+        None => force_release(&args),
     }
 }
 
-fn own(args: &Release, text: &str) -> Result<Code, Fault> {
-    let (name, claim) = (&args.name, parse_claim(text)?);
+fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
+    let (name, claim) = (&args.name, parse_claim(claim_id)?);
     let releasing = async |client: &Client| client.claimed(name, claim)?.release().await;
     let released = with_client(&args.store.to_options(), releasing)?;
-    let by = match released {
-        Released::Taken { by } => by.map(|by| by.to_string()),
+    let taken_by = match released {
+        Released::Taken { by: id } => id.map(|id| id.to_string()),
         _ => None,
     };
-    let output = ReleaseOutput { name, answer: release_label(&released), by, holds: None };
-    print_as(args.json, &output, &(answer(&released) + "\n"))?;
+    let output =
+        ReleaseOutput { name, answer: release_label(&released), by: taken_by, holds: None };
+    print_as(args.json, &output, &(describe(&released) + "\n"))?;
     Ok(if released == Released::Released { exit::OK } else { exit::LOST })
 }
 
-fn force(args: &Release) -> Result<Code, Fault> {
+fn force_release(args: &Release) -> Result<Code, Fault> {
     let (name, now) = (&args.name, args.now);
     let revoked =
         with_client(&args.store.to_options(), async |client| revoke(client, name, now).await)?;
     if args.json {
-        let answer = if revoked.is_foreign { "foreign" } else { "revoked" };
-        print_json(&ReleaseOutput { name, answer, by: None, holds: Some(revoked.holds) })?;
+        let status = if revoked.is_foreign { "foreign" } else { "revoked" };
+        print_json(&ReleaseOutput { name, answer: status, by: None, holds: Some(revoked.holds) })?;
     } else if !revoked.is_foreign {
         print(&format!("{}\n", revoked_text(revoked, now)))?;
     }
@@ -62,10 +63,10 @@ fn force(args: &Release) -> Result<Code, Fault> {
 }
 
 /// Describes the result of a release: a keyword for scripts, then a human-readable explanation.
-fn answer(released: &Released) -> String {
+fn describe(released: &Released) -> String {
     match released {
         Released::Released => "released".into(),
-        Released::Taken { by: Some(by) } => format!("taken by {by} (the lease had already ended)"),
+        Released::Taken { by: Some(id) } => format!("taken by {id} (the lease had already ended)"),
         Released::Gone => format!("gone ({NOT_HELD_REASON})"),
         _ => format!("{} ({})", release_label(released), release_text(released)),
     }

@@ -24,29 +24,25 @@ struct RenewOutput {
 /// Renews the lease, and prints the time left on it.
 pub fn renew(args: Renew) -> Result<Code, Fault> {
     let claim = parse_claim(&args.claim)?;
-    let left =
-        with_client(&args.store.to_options(), async |client| lengthen(client, &args, claim).await)?;
-    let (answer, text) = match left {
-        Some(left) => ("renewed", format!("renewed for {}\n", humane(left))),
+    let remaining =
+        with_client(&args.store.to_options(), async |client| extend(client, &args, claim).await)?;
+    let (status, text) = match remaining {
+        Some(remaining) => ("renewed", format!("renewed for {}\n", humane(remaining))),
         None => ("lost", format!("lost ({NOT_HELD_REASON})\n")),
     };
-    let lease_left_ms = left.map(millis);
-    let output = RenewOutput { name: args.name, claim: args.claim, answer, lease_left_ms };
+    let lease_left_ms = remaining.map(millis);
+    let output = RenewOutput { name: args.name, claim: args.claim, answer: status, lease_left_ms };
     print_as(args.json, &output, &text)?;
-    Ok(if left.is_some() { exit::OK } else { exit::LOST })
+    Ok(if remaining.is_some() { exit::OK } else { exit::LOST })
 }
 
 /// Renews the lease. Returns the time left on it, or `None` if the claim does not hold the lock.
-async fn lengthen(
-    client: &Client,
-    args: &Renew,
-    claim: ClaimId,
-) -> Result<Option<Duration>, Error> {
+async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<Duration>, Error> {
     let before = client.inspect(&args.name).await?;
     let holder = latest_hold(&before, claim);
     let ttl = args.ttl.unwrap_or_else(|| recorded_ttl(holder));
     let renewed = client.claimed(&args.name, claim)?.renew(ttl).await?;
     // The store never shortens a lease.
-    let left = holder.and_then(|holder| holder.lease_left).unwrap_or_default();
-    Ok(renewed.map(|_| left.max(ttl)))
+    let remaining = holder.and_then(|holder| holder.lease_left).unwrap_or_default();
+    Ok(renewed.map(|_| remaining.max(ttl)))
 }

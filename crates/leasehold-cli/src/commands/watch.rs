@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// How long after a grant a store may take to learn the holder's client info and token.
-const MOMENT: Duration = Duration::from_millis(500);
+const METADATA_DELAY: Duration = Duration::from_millis(500);
 
 /// The time between checks of whether the store responds.
-const PAUSE: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
 struct HolderChange<'a> {
@@ -32,12 +32,12 @@ pub fn watch(args: Watch) -> Result<Code, Fault> {
     let store = choose_store(&args.store.to_options())?;
     block_on(async {
         let client = connect(&store, args.store.quiet).await?;
-        let ended = tokio::select! {
-            ended = follow(&args, &client) => ended,
+        let result = tokio::select! {
+            result = print_changes(&args, &client) => result,
             never = report_outages(&args, &store, &client) => never,
         };
         disconnect(client).await;
-        ended
+        result
     })
 }
 
@@ -47,18 +47,18 @@ async fn connect(store: &Store, is_quiet: bool) -> Result<Client, Error> {
     loop {
         match store.connect_read_only().await {
             Err(error) if error.kind() == ErrorKind::Unavailable => outages.on_failure(&error),
-            answer => return answer,
+            result => return result,
         }
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
-async fn follow(args: &Watch, client: &Client) -> Result<Code, Fault> {
+async fn print_changes(args: &Watch, client: &Client) -> Result<Code, Fault> {
     // An election's leader is the holder of the lock of that name, so this works for any lock.
     let mut changes = client.election(&args.name)?.changes();
     loop {
         let holder = next_holder(&mut changes).await?;
-        match write_all(&line(args, holder.as_ref())) {
+        match write_all(&format_change(args, holder.as_ref())) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(exit::OK),
             Err(error) => return Err(os_fault(error)),
@@ -70,7 +70,7 @@ async fn follow(args: &Watch, client: &Client) -> Result<Code, Fault> {
 async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
     let outages = OutageReporter::new(store, args.store.quiet);
     loop {
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
         match client.inspect(&args.name).await {
             Ok(_) => outages.on_reply(),
             Err(error) => outages.on_failure(&error),
@@ -81,21 +81,21 @@ async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
 /// Returns the next holder, waiting up to [`METADATA_DELAY`] for its client info and token.
 async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, Error> {
     let mut holder = changes.next().await?;
-    let is_unknown = |holder: &ClaimInfo| {
+    let lacks_metadata = |holder: &ClaimInfo| {
         holder.foreign.is_none() && (holder.about.is_none() || holder.token.is_none())
     };
-    let learned = async {
-        while holder.as_ref().is_some_and(is_unknown) {
+    let await_metadata = async {
+        while holder.as_ref().is_some_and(lacks_metadata) {
             holder = changes.next().await?;
         }
         Ok::<(), Error>(())
     };
     // Metadata that arrives later is reported as a separate change.
-    timeout(MOMENT, learned).await.unwrap_or(Ok(()))?;
+    timeout(METADATA_DELAY, await_metadata).await.unwrap_or(Ok(()))?;
     Ok(holder)
 }
 
-fn line(args: &Watch, holder: Option<&ClaimInfo>) -> String {
+fn format_change(args: &Watch, holder: Option<&ClaimInfo>) -> String {
     let at = timestamp();
     if args.json {
         let change = HolderChange { at, name: &args.name, holder: holder.map(ClaimView::from) };

@@ -1,34 +1,35 @@
 //! Collects the locks that are in use with a different number of permits than a client requested.
 
-use super::answers::OtherCapacity;
+use super::responses::CapacityMismatch;
 use leasehold::{ClientBuilder, Observed, Observer, What};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// The mismatches that no response has reported yet.
-pub struct CapacityNews(Receiver<OtherCapacity>);
+pub struct MismatchQueue(Receiver<CapacityMismatch>);
 
-struct CapacityObserver(Sender<OtherCapacity>);
+struct MismatchObserver(Sender<CapacityMismatch>);
 
-impl CapacityNews {
+impl MismatchQueue {
     /// Adds an observer to `builder` that fills the returned queue.
-    pub fn of(client: ClientBuilder) -> (ClientBuilder, CapacityNews) {
-        let (sender, news) = channel();
-        (client.observer(Arc::new(CapacityObserver(sender))), CapacityNews(news))
+    pub fn attach(builder: ClientBuilder) -> (ClientBuilder, MismatchQueue) {
+        let (sender, receiver) = channel();
+        (builder.observer(Arc::new(MismatchObserver(sender))), MismatchQueue(receiver))
     }
 
     /// Takes the mismatches for the response to an `acquire`. They are not notifications, because
     /// an older client ignores an unknown field but closes its connection on an unknown message.
-    pub fn take(&self) -> Vec<OtherCapacity> {
+    pub fn drain(&self) -> Vec<CapacityMismatch> {
         self.0.try_iter().collect()
     }
 }
 
-impl Observer for CapacityObserver {
+impl Observer for MismatchObserver {
     fn saw(&self, event: &Observed) {
         if let What::Capacity { in_use, wanted } = event.what {
             // The client may be disconnecting.
-            let _ = self.0.send(OtherCapacity { name: event.resource.to_string(), in_use, wanted });
+            let _ =
+                self.0.send(CapacityMismatch { name: event.resource.to_string(), in_use, wanted });
         }
     }
 

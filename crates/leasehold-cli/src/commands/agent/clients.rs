@@ -1,7 +1,7 @@
 //! One library client per process that uses the agent, so that `list` shows that process.
 
 use super::link::{ClientKey, StoreLink};
-use super::requests::Hello;
+use super::requests::HelloRequest;
 use crate::args::options::StoreOptions;
 use crate::store::{Store, is_relative};
 use leasehold::Error;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 /// How long a client stays connected after its last session. A short-lived process soon has a
 /// successor with the same id, as in a worker pool.
-const LINGER: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct PooledClient {
     link: Rc<StoreLink>,
@@ -23,29 +23,29 @@ struct PooledClient {
 }
 
 /// The library clients of all processes.
-pub struct StoreClients {
+pub struct ClientPool {
     /// The agent's own store, for processes that specify none.
-    store: StoreOptions,
+    defaults: StoreOptions,
     clients: RefCell<HashMap<ClientKey, PooledClient>>,
 }
 
-impl StoreClients {
+impl ClientPool {
     /// Creates an empty pool.
-    pub fn new(store: StoreOptions) -> StoreClients {
-        StoreClients { store, clients: RefCell::default() }
+    pub fn new(defaults: StoreOptions) -> ClientPool {
+        ClientPool { defaults, clients: RefCell::default() }
     }
 
     /// Returns the pool key for a `hello`. `pid` is the peer's process id as seen by the agent.
     ///
     /// # Errors
     /// The URL is invalid.
-    pub fn key(&self, hello: &Hello, pid: Option<i32>) -> Result<ClientKey, Error> {
-        let mut store = StoreOptions { quiet: true, ..self.store.clone() };
+    pub fn key(&self, hello: &HelloRequest, pid: Option<i32>) -> Result<ClientKey, Error> {
+        let mut store = StoreOptions { quiet: true, ..self.defaults.clone() };
         if let Some(url) = &hello.url {
             let url = clean_url(url)?;
             if is_relative(&url) {
-                let why = "the agent runs in another directory: write the whole path after sqlite:";
-                return Err(Error::config(why));
+                let msg = "the agent runs in another directory: write the whole path after sqlite:";
+                return Err(Error::config(msg));
             }
             (store.url, store.url_file) = (Some(url), None);
         }
@@ -55,40 +55,40 @@ impl StoreClients {
         let store = if store.url() == "memory:" { store.with_url("memory:agent") } else { store };
         let store = if hello.no_fallback { store.without_fallback() } else { store };
         // Processes in some containers are invisible to the agent: use the id that they report.
-        let visible = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
+        let peer_pid = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (program, label) = (hello.program.clone(), hello.label.clone());
         let credentials = hello.credentials.clone();
-        Ok(ClientKey { store, pid: visible.or(hello.pid), program, label, credentials })
+        Ok(ClientKey { store, pid: peer_pid.or(hello.pid), program, label, credentials })
     }
 
     /// Returns true if neither the client nor the agent's options or environment specify a store.
-    pub fn is_default(&self, hello: &Hello) -> bool {
-        let is_named = hello.url.is_some() || self.store.url.is_some();
-        !is_named && self.store.url_file.is_none() && std::env::var_os("LEASEHOLD_URL").is_none()
+    pub fn uses_default_store(&self, hello: &HelloRequest) -> bool {
+        let has_url = hello.url.is_some() || self.defaults.url.is_some();
+        !has_url && self.defaults.url_file.is_none() && std::env::var_os("LEASEHOLD_URL").is_none()
     }
 
     /// Returns a process's link to its store, and counts one more session on it.
-    pub fn join(&self, key: ClientKey) -> Rc<StoreLink> {
+    pub fn check_out(&self, key: ClientKey) -> Rc<StoreLink> {
         let mut clients = self.clients.borrow_mut();
-        let new = |key: &ClientKey| PooledClient {
+        let new_entry = |key: &ClientKey| PooledClient {
             link: Rc::new(StoreLink::new(key.clone())),
             sessions: 0,
         };
-        let pooled = clients.entry(key).or_insert_with_key(new);
+        let pooled = clients.entry(key).or_insert_with_key(new_entry);
         pooled.sessions += 1;
         Rc::clone(&pooled.link)
     }
 
     /// Ends one session. The client is disconnected if it is unused after [`IDLE_TIMEOUT`].
-    pub fn leave(self: &Rc<StoreClients>, key: &ClientKey) {
+    pub fn check_in(self: &Rc<ClientPool>, key: &ClientKey) {
         let mut clients = self.clients.borrow_mut();
         let Some(pooled) = clients.get_mut(key) else { return };
         pooled.sessions -= 1;
         if pooled.sessions == 0 {
-            let (all, key) = (Rc::clone(self), key.clone());
+            let (pool, key) = (Rc::clone(self), key.clone());
             spawn_local(async move {
-                sleep(LINGER).await;
-                if let Some(unused) = all.take_unused(&key) {
+                sleep(IDLE_TIMEOUT).await;
+                if let Some(unused) = pool.take_unused(&key) {
                     disconnect(unused).await;
                 }
             });
@@ -121,55 +121,55 @@ mod tests {
     use crate::args::Command;
     use clap::Parser;
 
-    fn clients(url: &str) -> StoreClients {
+    fn new_pool(url: &str) -> ClientPool {
         let cli = Cli::try_parse_from(["leasehold", "agent", "--url", url]).unwrap();
         let Command::Agent(args) = cli.command else { panic!("{:?}", cli.command) };
-        StoreClients::new(args.store.to_options())
+        ClientPool::new(args.store.to_options())
     }
 
-    fn hello(url: Option<&str>) -> Hello {
-        Hello { url: url.map(String::from), pid: Some(7), ..Hello::default() }
+    fn hello(url: Option<&str>) -> HelloRequest {
+        HelloRequest { url: url.map(String::from), pid: Some(7), ..HelloRequest::default() }
     }
 
     #[test]
-    fn a_client_without_a_url_has_the_store_of_the_agent() {
-        let clients = clients("redis://h:1");
+    fn client_without_url_uses_agent_store() {
+        let pool = new_pool("redis://h:1");
 
-        let own = clients.key(&hello(None), Some(3)).unwrap();
-        assert_eq!((own.store.url(), own.pid), ("redis://h:1", Some(3)));
-        let other = clients.key(&hello(Some("redis://h:2")), None).unwrap();
+        let default = pool.key(&hello(None), Some(3)).unwrap();
+        assert_eq!((default.store.url(), default.pid), ("redis://h:1", Some(3)));
+        let other = pool.key(&hello(Some("redis://h:2")), None).unwrap();
         assert_eq!((other.store.url(), other.pid), ("redis://h:2", Some(7)));
     }
 
     #[test]
-    fn all_processes_share_one_store_in_memory() {
-        let clients = clients("memory:");
+    fn all_processes_share_one_memory_store() {
+        let pool = new_pool("memory:");
 
         for url in [None, Some("memory:")] {
-            assert_eq!(clients.key(&hello(url), None).unwrap().store.url(), "memory:agent");
+            assert_eq!(pool.key(&hello(url), None).unwrap().store.url(), "memory:agent");
         }
     }
 
     #[test]
-    fn a_client_can_do_without_the_fall_back_of_the_agent() {
-        let own = Some("postgres://h:3/a".to_owned());
-        let store = StoreOptions { fallback: own, ..clients("redis://h:1").store };
-        let clients = StoreClients::new(store);
+    fn client_can_opt_out_of_agent_fallback() {
+        let fallback = Some("postgres://h:3/a".to_owned());
+        let store = StoreOptions { fallback, ..new_pool("redis://h:1").defaults };
+        let pool = ClientPool::new(store);
 
-        let usual = clients.key(&hello(None), None).unwrap();
-        assert_eq!(usual.store.fallback(), Some("postgres://h:3/a"));
-        let alone = Hello { no_fallback: true, ..hello(None) };
-        let alone = clients.key(&alone, None).unwrap();
-        assert_eq!((alone.store.url(), alone.store.fallback()), ("redis://h:1", None));
+        let default = pool.key(&hello(None), None).unwrap();
+        assert_eq!(default.store.fallback(), Some("postgres://h:3/a"));
+        let opted_out = HelloRequest { no_fallback: true, ..hello(None) };
+        let opted_out = pool.key(&opted_out, None).unwrap();
+        assert_eq!((opted_out.store.url(), opted_out.store.fallback()), ("redis://h:1", None));
     }
 
     #[test]
-    fn a_lock_file_needs_its_whole_path() {
-        let clients = clients("redis://h:1");
+    fn sqlite_url_needs_absolute_path() {
+        let pool = new_pool("redis://h:1");
 
         for url in ["sqlite:a.db", "SQLITE:a.db", " sqlite:a.db"] {
-            assert!(clients.key(&hello(Some(url)), None).is_err(), "{url}");
+            assert!(pool.key(&hello(Some(url)), None).is_err(), "{url}");
         }
-        assert!(clients.key(&hello(Some("sqlite:/tmp/a.db")), None).is_ok());
+        assert!(pool.key(&hello(Some("sqlite:/tmp/a.db")), None).is_ok());
     }
 }

@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// How long the agent waits for credentials: slightly less than the library waits for the agent.
-const PATIENCE: Duration = Duration::from_secs(8);
+const SUPPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Credentials up to this age are used without a refresh.
-const FRESH: Duration = Duration::from_millis(250);
+const MAX_AGE: Duration = Duration::from_millis(250);
 
 /// Passes credentials from the sessions of one process to the library thread that needs them.
 #[derive(Default)]
 pub struct SuppliedCredentials {
     state: Mutex<Supply>,
-    supplied: Condvar,
+    changed: Condvar,
     /// Each pending `credentials` request has a receiver.
-    wanted: watch::Sender<()>,
+    refresh: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct Supply {
     last: Option<Credentials>,
     /// When the client last sent a `credentials` request, even one without new credentials.
-    at: Option<Instant>,
+    updated: Option<Instant>,
 }
 
 impl SuppliedCredentials {
@@ -36,13 +36,13 @@ impl SuppliedCredentials {
     /// Stores a client's credentials. `None` keeps the previous ones.
     pub fn supply(&self, credentials: Option<Credentials>) {
         let mut state = self.state();
-        *state = Supply { last: credentials.or(state.last.take()), at: Some(Instant::now()) };
-        self.supplied.notify_all();
+        *state = Supply { last: credentials.or(state.last.take()), updated: Some(Instant::now()) };
+        self.changed.notify_all();
     }
 
     /// Returns a receiver that is notified when the agent next needs fresh credentials.
-    pub fn wanted(&self) -> watch::Receiver<()> {
-        self.wanted.subscribe()
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.refresh.subscribe()
     }
 
     /// Returns the latest credentials. Blocks until the first ones arrive, or while a client with a
@@ -52,11 +52,13 @@ impl SuppliedCredentials {
     /// The client has supplied none.
     pub fn current(&self) -> Result<Credentials, Box<dyn StdError + Send + Sync>> {
         let mut state = self.state();
-        let before = state.at;
-        let is_asked = before.is_none_or(|at| at.elapsed() > FRESH) && self.wanted.send(()).is_ok();
-        if is_asked || before.is_none() {
-            let waited = self.supplied.wait_timeout_while(state, PATIENCE, |it| it.at == before);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let before = state.updated;
+        let is_requested =
+            before.is_none_or(|at| at.elapsed() > MAX_AGE) && self.refresh.send(()).is_ok();
+        if is_requested || before.is_none() {
+            let result =
+                self.changed.wait_timeout_while(state, SUPPLY_TIMEOUT, |s| s.updated == before);
+            state = result.unwrap_or_else(PoisonError::into_inner).0;
         }
         Ok(state.last.clone().ok_or("the agent's client has supplied no credentials")?)
     }

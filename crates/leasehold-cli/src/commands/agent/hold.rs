@@ -1,7 +1,7 @@
 //! The locks that the agent holds for one `acquire` of a client, and the ways to lose them.
 
-use super::requests::AcquireOrder;
-use super::stored::StoredLocks;
+use super::detached::DetachedLocks;
+use super::requests::AcquireRequest;
 use super::ticket::Ticket;
 use crate::os::now;
 use crate::output::released::cooldown_warning;
@@ -21,13 +21,13 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
 /// The lock or the set of locks that one `acquire` was granted.
 pub struct AgentHold {
     guards: GuardSet,
-    order: Box<AcquireOrder>,
-    cools_until: Instant,
-    ends: Instant,
+    request: Box<AcquireRequest>,
+    min_hold_end: Instant,
+    max_hold_end: Instant,
     /// The last deadline that was reported to the client, which may rely on the lock until then.
-    told: Instant,
+    client_deadline: Instant,
     /// When the client was last sent the time left on this hold.
-    asked: Instant,
+    last_check: Instant,
     is_reported: bool,
 }
 
@@ -41,7 +41,7 @@ pub struct ReleaseResult {
 
 /// The reason why a client lost a lock.
 #[derive(Clone, Copy, Debug)]
-pub enum LossReason {
+pub enum HoldLoss {
     /// The agent itself lost the lease.
     Lease(LostWhy),
     /// The hold reached its `max_hold_ms`.
@@ -52,53 +52,53 @@ pub enum LossReason {
     Silence,
 }
 
-impl LossReason {
+impl HoldLoss {
     /// Returns the value of the protocol's `reason` field.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            LossReason::Lease(LostWhy::Ended) => "ended",
-            LossReason::Lease(LostWhy::Expired) => "expired",
-            LossReason::Lease(LostWhy::Revoked) => "revoked",
-            LossReason::Lease(LostWhy::Store) => "store",
-            LossReason::Lease(_) => "other",
-            LossReason::MaxHold => "max_hold",
-            LossReason::Stopped => "stopped",
-            LossReason::Silence => "silence",
+            HoldLoss::Lease(LostWhy::Ended) => "ended",
+            HoldLoss::Lease(LostWhy::Expired) => "expired",
+            HoldLoss::Lease(LostWhy::Revoked) => "revoked",
+            HoldLoss::Lease(LostWhy::Store) => "store",
+            HoldLoss::Lease(_) => "other",
+            HoldLoss::MaxHold => "max_hold",
+            HoldLoss::Stopped => "stopped",
+            HoldLoss::Silence => "silence",
         }
     }
 }
 
-impl fmt::Display for LossReason {
+impl fmt::Display for HoldLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LossReason::Lease(why) => why.fmt(f),
-            LossReason::MaxHold => f.write_str("its max_hold is over"),
-            LossReason::Stopped => f.write_str("the client was stopped for longer than the TTL"),
-            LossReason::Silence => f.write_str("the client was silent for too long"),
+            HoldLoss::Lease(reason) => reason.fmt(f),
+            HoldLoss::MaxHold => f.write_str("its max_hold is over"),
+            HoldLoss::Stopped => f.write_str("the client was stopped for longer than the TTL"),
+            HoldLoss::Silence => f.write_str("the client was silent for too long"),
         }
     }
 }
 
 impl AgentHold {
     /// Creates the hold for locks that were granted just now.
-    pub fn new(guards: GuardSet, order: Box<AcquireOrder>) -> AgentHold {
-        let granted = now();
+    pub fn new(guards: GuardSet, request: Box<AcquireRequest>) -> AgentHold {
+        let granted_at = now();
         AgentHold {
             guards,
-            cools_until: granted + Duration::from_millis(order.min_hold_ms),
-            ends: order
+            min_hold_end: granted_at + Duration::from_millis(request.min_hold_ms),
+            max_hold_end: request
                 .max_hold_ms
-                .map_or(Instant::FAR, |span| granted + Duration::from_millis(span)),
-            told: granted,
-            asked: granted,
+                .map_or(Instant::FAR, |ms| granted_at + Duration::from_millis(ms)),
+            client_deadline: granted_at,
+            last_check: granted_at,
             is_reported: false,
-            order,
+            request,
         }
     }
 
     /// Returns the request that acquired the locks.
-    pub fn order(&self) -> &AcquireOrder {
-        &self.order
+    pub fn request(&self) -> &AcquireRequest {
+        &self.request
     }
 
     /// Returns the guards, sorted by lock name.
@@ -107,15 +107,15 @@ impl AgentHold {
     }
 
     /// Returns when the agent may enforce `max_hold_ms`, or [`Instant::FAR`] if there is none.
-    pub fn due(&self) -> Instant {
-        self.ends.max(self.told)
+    pub fn max_hold_deadline(&self) -> Instant {
+        self.max_hold_end.max(self.client_deadline)
     }
 
     /// Replaces `max_hold_ms`, counted from now, unless it has expired: a loss is final.
-    pub fn set_max_hold(&mut self, span: Duration) {
+    pub fn set_max_hold(&mut self, duration: Duration) {
         let now = now();
-        if now < self.ends {
-            self.ends = now + span;
+        if now < self.max_hold_end {
+            self.max_hold_end = now + duration;
         }
     }
 
@@ -123,34 +123,35 @@ impl AgentHold {
     ///
     /// # Errors
     /// `duration` exceeds the limit. Nothing is changed then.
-    pub fn set_min_hold(&mut self, span: Duration) -> Result<(), Error> {
-        self.guards().iter().try_for_each(|guard| guard.set_min_hold(span))?;
-        self.cools_until = now() + span;
+    pub fn set_min_hold(&mut self, duration: Duration) -> Result<(), Error> {
+        self.guards().iter().try_for_each(|guard| guard.set_min_hold(duration))?;
+        self.min_hold_end = now() + duration;
         Ok(())
     }
 
     /// Returns how long the lock is guaranteed, counted from when the agent read the request. The
     /// client counts from when it sent it, which is earlier, so its deadline is never too late.
-    pub fn tell(&mut self, read_at: Instant) -> Duration {
+    pub fn report_lease(&mut self, read_at: Instant) -> Duration {
         // Read the clock before the guards do, so that the sum never exceeds their deadline.
-        self.asked = now();
+        self.last_check = now();
         let remaining = self.guards().iter().map(Guard::remaining).min().unwrap_or_default();
-        let left = remaining.min(self.ends.since(self.asked));
-        if left.is_zero() {
-            return left;
+        let time_left = remaining.min(self.max_hold_end.since(self.last_check));
+        if time_left.is_zero() {
+            return time_left;
         }
-        self.told = self.asked + left;
-        self.told.since(read_at)
+        self.client_deadline = self.last_check + time_left;
+        self.client_deadline.since(read_at)
     }
 
     /// Returns why the lock was lost, after [`AgentHold::report_lease`] has returned zero.
-    pub fn loss(&self) -> Option<LossReason> {
+    pub fn loss_reason(&self) -> Option<HoldLoss> {
         let lost = self.guards().iter().find_map(|guard| guard.lost().now_or_never());
-        lost.map(LossReason::Lease).or((self.asked >= self.ends).then_some(LossReason::MaxHold))
+        lost.map(HoldLoss::Lease)
+            .or((self.last_check >= self.max_hold_end).then_some(HoldLoss::MaxHold))
     }
 
     /// Records that the client is notified of the loss. Returns false if it already was.
-    pub fn report(&mut self) -> bool {
+    pub fn mark_reported(&mut self) -> bool {
         !std::mem::replace(&mut self.is_reported, true)
     }
 
@@ -158,27 +159,27 @@ impl AgentHold {
     /// client's process was last seen running.
     ///
     /// This is never before the reported deadline, since the client may work until then.
-    pub fn why_over(&self, now: Instant, ran_at: Instant) -> Option<LossReason> {
-        if now < self.told {
+    pub fn overdue_reason(&self, now: Instant, last_running: Instant) -> Option<HoldLoss> {
+        if now < self.client_deadline {
             return None;
         }
-        if now >= self.ends {
-            return Some(LossReason::MaxHold);
+        if now >= self.max_hold_end {
+            return Some(HoldLoss::MaxHold);
         }
-        if now.since(ran_at) > self.order.ttl() {
-            return Some(LossReason::Stopped);
+        if now.since(last_running) > self.request.ttl() {
+            return Some(HoldLoss::Stopped);
         }
-        let silence = self.order.silence_ms.map_or(Duration::MAX, Duration::from_millis);
-        (now.since(self.asked) > silence).then_some(LossReason::Silence)
+        let max_silence = self.request.silence_ms.map_or(Duration::MAX, Duration::from_millis);
+        (now.since(self.last_check) > max_silence).then_some(HoldLoss::Silence)
     }
 
     /// Releases the locks. If the store does not reply, they count as held until now, by our clock.
     pub async fn release(self) -> ReleaseResult {
         let (name, starts_cooldown) = (self.guards()[0].resource().clone(), self.starts_cooldown());
         // A downgrade in progress keeps the lock, and releases it when it completes.
-        let was_held =
+        let is_ok =
             |released: &Released| matches!(released, Released::Released | Released::StillHeld(_));
-        let was_held = self.guards.release().await.ok().map(|all| all.iter().all(was_held));
+        let was_held = self.guards.release().await.ok().map(|all| all.iter().all(is_ok));
         let warning = match was_held {
             Some(false) | None if starts_cooldown => {
                 let warning = cooldown_warning(name.as_str());
@@ -197,8 +198,8 @@ impl AgentHold {
     ///
     /// # Errors
     /// See [`DetachedLocks::new`].
-    pub fn stored_locks(&self, client: &Client) -> Result<StoredLocks, Error> {
-        StoredLocks::new(client, self.guards(), self.cools_until)
+    pub fn to_detached(&self, client: &Client) -> Result<DetachedLocks, Error> {
+        DetachedLocks::new(client, self.guards(), self.min_hold_end)
     }
 
     /// Leaves the locks in the store for at least `ttl`, and returns their ticket.
@@ -207,20 +208,20 @@ impl AgentHold {
     /// An invalid TTL, too many locks, a loss, or a store error. The caller then releases `locks`.
     pub async fn detach(
         self,
-        stored: &StoredLocks,
+        locks: &DetachedLocks,
         ttl: Duration,
-        store: &str,
+        fingerprint: &str,
     ) -> Result<Ticket, Error> {
         HoldPolicy::with_ttl(ttl).check()?;
-        let AgentHold { guards: set, order, cools_until, .. } = self;
+        let AgentHold { guards: set, request, min_hold_end, .. } = self;
         let guards = set.guards().to_vec();
         drop(set);
-        let ticket = Ticket::new(&guards, &order, cools_until.since(now()), store)?;
-        let detach = async |(guard, claimed): (Guard, &Claimed)| {
+        let ticket = Ticket::new(&guards, &request, min_hold_end.since(now()), fingerprint)?;
+        let detach = async |(guard, hold): (Guard, &Claimed)| {
             guard.detach().await?;
-            claimed.renew(ttl).await?.ok_or_else(|| Error::lost(LostWhy::Store.to_string()))
+            hold.renew(ttl).await?.ok_or_else(|| Error::lost(LostWhy::Store.to_string()))
         };
-        let detached = try_join_all(guards.into_iter().zip(stored.claims()).map(detach));
+        let detached = try_join_all(guards.into_iter().zip(locks.claims()).map(detach));
         let unconfirmed =
             |_| Error::unavailable("the store did not confirm that the lock is detached");
         timeout(DETACH_TIMEOUT, detached).await.map_err(unconfirmed)??;
@@ -228,14 +229,14 @@ impl AgentHold {
     }
 
     fn starts_cooldown(&self) -> bool {
-        now() < self.cools_until && self.guards().iter().all(|guard| !guard.remaining().is_zero())
+        now() < self.min_hold_end && self.guards().iter().all(|guard| !guard.remaining().is_zero())
     }
 
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
     async fn abandon(self, client: &Client) {
         // The client may still `free` these claim ids, so no later hold may reuse them.
         self.guards().iter().for_each(Guard::forbid_hand_off);
-        let lock_delay = Duration::from_millis(self.order.lock_delay_ms);
+        let lock_delay = Duration::from_millis(self.request.lock_delay_ms);
         if lock_delay.is_zero() {
             // Without a cooldown, dropping the guards releases the locks.
             if self.starts_cooldown() {
@@ -243,24 +244,24 @@ impl AgentHold {
             }
             return;
         }
-        let keep = lock_delay.max(self.cools_until.since(now()));
-        let end = async |guard: &Guard| {
-            let Ok(claimed) = client.claimed(guard.resource(), guard.claim()) else { return };
+        let cooldown = lock_delay.max(self.min_hold_end.since(now()));
+        let release = async |guard: &Guard| {
+            let Ok(hold) = client.claimed(guard.resource(), guard.claim()) else { return };
             // The guard keeps the lock until the store replies.
             let is_held = || !guard.remaining().is_zero();
             if is_held() {
-                let _ = claimed.release_abandoned_retrying(keep, |_| is_held()).await;
+                let _ = hold.release_abandoned_retrying(cooldown, |_| is_held()).await;
             }
         };
-        join_all(self.guards().iter().map(end)).await;
+        join_all(self.guards().iter().map(release)).await;
     }
 }
 
 /// Abandons the holds that a client did not release, and notifies monitors.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
     // A hold that reached its `max_hold_ms` was already reported as lost.
-    let in_time = holds.iter().filter(|hold| now() < hold.ends);
-    let held = in_time.flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
+    let unexpired = holds.iter().filter(|hold| now() < hold.max_hold_end);
+    let held = unexpired.flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
     // Concurrently, so that a lock that the store cannot release now does not delay the others.
     join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;

@@ -12,18 +12,18 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-static OWN: LazyLock<Option<String>> =
+static INSTANCE_ID: LazyLock<Option<String>> =
     LazyLock::new(|| Some(format!("{}:{}", std::process::id(), pid_scope()?)));
 
 /// Returns this process's id and the scope of that id, or `None` if the scope is unknown.
-pub fn own() -> Option<&'static str> {
-    OWN.as_deref()
+pub fn id() -> Option<&'static str> {
+    INSTANCE_ID.as_deref()
 }
 
 /// Returns true if that agent has certainly exited. Returns false if it is running, if its process
 /// id was reused, or if it ran in another container or on another host.
 pub async fn has_exited(instance: &str) -> bool {
-    let Some(pid) = visible_pid(instance).filter(|_| own() != Some(instance)) else { return false };
+    let Some(pid) = visible_pid(instance).filter(|_| id() != Some(instance)) else { return false };
     let exited = async {
         while process_state(pid) != ProcessState::Exited {
             sleep(POLL_INTERVAL).await;
@@ -35,7 +35,7 @@ pub async fn has_exited(instance: &str) -> bool {
 /// Returns an agent's process id, if it has the same scope as ours.
 fn visible_pid(instance: &str) -> Option<i32> {
     let (pid, scope) = instance.split_once(':')?;
-    pid.parse().ok().filter(|_| own().and_then(|own| own.split_once(':')).unzip().1 == Some(scope))
+    pid.parse().ok().filter(|_| id().and_then(|ours| ours.split_once(':')).unzip().1 == Some(scope))
 }
 
 /// Returns a string that differs between PID namespaces and between boots on Linux.

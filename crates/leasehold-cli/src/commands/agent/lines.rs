@@ -1,7 +1,7 @@
 //! Line framing for one connection: reads requests up to a size limit, and buffers responses.
 
-use super::answers::{AgentAnswer, ErrorAnswer};
-use super::requests::{self, AgentRequest, Unreadable};
+use super::requests::{self, AgentRequest, ParseError};
+use super::responses::{AgentResponse, ErrorResponse};
 use serde::Serialize;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -9,47 +9,47 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::sync::Notify;
 
 /// The size limit of a request, including its newline.
-const LONGEST_LINE: usize = 1 << 20;
+const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// How many bytes of responses are buffered for a client that does not read them.
-const MOST_UNREAD: usize = 8 << 20;
+const MAX_UNREAD_BYTES: usize = 8 << 20;
 
 /// The capacity that a buffer keeps after a long line.
-const KEPT: usize = 64 << 10;
+const RETAINED_CAPACITY: usize = 64 << 10;
 
 /// Reads the requests of a connection.
 pub struct RequestReader<R> {
     input: BufReader<R>,
     line: Vec<u8>,
     /// True while the rest of an oversized line is being discarded.
-    skips: bool,
+    is_skipping: bool,
 }
 
 impl<R: AsyncRead + Unpin> RequestReader<R> {
     /// Reads from `input`.
     pub fn new(input: R) -> RequestReader<R> {
-        RequestReader { input: BufReader::new(input), line: Vec::new(), skips: false }
+        RequestReader { input: BufReader::new(input), line: Vec::new(), is_skipping: false }
     }
 
     /// Returns the next request and its id, or `None` once the client has closed the connection.
-    pub async fn next(&mut self, version: u64) -> Option<Result<(u64, AgentRequest), Unreadable>> {
+    pub async fn next(&mut self, version: u64) -> Option<Result<(u64, AgentRequest), ParseError>> {
         loop {
             self.line.clear();
-            self.line.shrink_to(KEPT);
-            let mut limited = (&mut self.input).take(LONGEST_LINE as u64);
+            self.line.shrink_to(RETAINED_CAPACITY);
+            let mut limited = (&mut self.input).take(MAX_LINE_BYTES as u64);
             limited.read_until(b'\n', &mut self.line).await.ok()?;
-            let is_whole = self.line.ends_with(b"\n");
-            if !is_whole && self.line.len() < LONGEST_LINE {
+            let is_complete = self.line.ends_with(b"\n");
+            if !is_complete && self.line.len() < MAX_LINE_BYTES {
                 return None;
             }
-            match (std::mem::replace(&mut self.skips, !is_whole), is_whole) {
+            match (std::mem::replace(&mut self.is_skipping, !is_complete), is_complete) {
                 (true, _) => {}
                 (false, true) => return Some(requests::parse(&self.line, version)),
                 (false, false) => {
                     let message = "the request is longer than 1 MiB (1048576 bytes): \
                                    use shorter names, or fewer at once";
-                    let id = requests::id_in(&self.line);
-                    return Some(Err(Unreadable { id, message: message.into() }));
+                    let id = requests::parse_id(&self.line);
+                    return Some(Err(ParseError { id, message: message.into() }));
                 }
             }
         }
@@ -57,36 +57,36 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
 }
 
 /// Buffers the responses and notifications of a connection until they are written.
-pub struct Outbox(Rc<UnwrittenLines>);
+pub struct Outbox(Rc<WriteBuffer>);
 
 #[derive(Default)]
-struct UnwrittenLines {
+struct WriteBuffer {
     lines: RefCell<Vec<u8>>,
     is_closed: Cell<bool>,
     has_lines: Notify,
-    has_room: Notify,
+    drained: Notify,
 }
 
 impl Outbox {
     /// Returns an outbox, and a future that writes its lines until the outbox is dropped.
     pub fn new(output: impl AsyncWrite + Unpin) -> (Outbox, impl Future<Output = ()>) {
-        let unwritten = Rc::<UnwrittenLines>::default();
-        (Outbox(Rc::clone(&unwritten)), unwritten.write(output))
+        let buffer = Rc::<WriteBuffer>::default();
+        (Outbox(Rc::clone(&buffer)), buffer.write(output))
     }
 
     /// Sends the response to a request.
-    pub fn answer(&self, id: u64, body: impl Serialize) {
-        self.send(&AgentAnswer { id: Some(id), body });
+    pub fn respond(&self, id: u64, body: impl Serialize) {
+        self.send(&AgentResponse { id: Some(id), body });
     }
 
     /// Sends the response to a failed request.
     pub fn fail(&self, id: u64, error: leasehold::Error) {
-        self.answer(id, ErrorAnswer::from(error));
+        self.respond(id, ErrorResponse::from(error));
     }
 
     /// Sends the response to a line that is not a valid request.
-    pub fn refuse(&self, Unreadable { id, message }: Unreadable) {
-        self.send(&AgentAnswer { id, body: ErrorAnswer::invalid(message) });
+    pub fn reject(&self, ParseError { id, message }: ParseError) {
+        self.send(&AgentResponse { id, body: ErrorResponse::invalid(message) });
     }
 
     /// Sends a message as one line of JSON.
@@ -100,9 +100,9 @@ impl Outbox {
     }
 
     /// Waits until at most [`MAX_UNREAD_BYTES`] are buffered.
-    pub async fn room(&self) {
-        while self.0.lines.borrow().len() > MOST_UNREAD {
-            self.0.has_room.notified().await;
+    pub async fn writable(&self) {
+        while self.0.lines.borrow().len() > MAX_UNREAD_BYTES {
+            self.0.drained.notified().await;
         }
     }
 }
@@ -114,18 +114,18 @@ impl Drop for Outbox {
     }
 }
 
-impl UnwrittenLines {
+impl WriteBuffer {
     /// Writes lines until the outbox is dropped. Discards them once the client has disconnected.
     async fn write(self: Rc<Self>, mut output: impl AsyncWrite + Unpin) {
         let mut lines = Vec::new();
         loop {
             std::mem::swap(&mut lines, &mut self.lines.borrow_mut());
-            self.has_room.notify_waiters();
+            self.drained.notify_waiters();
             if !lines.is_empty() {
                 let _ = output.write_all(&lines).await;
                 let _ = output.flush().await;
                 lines.clear();
-                lines.shrink_to(KEPT);
+                lines.shrink_to(RETAINED_CAPACITY);
             } else if self.is_closed.get() {
                 return;
             } else {

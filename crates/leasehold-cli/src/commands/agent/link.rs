@@ -1,6 +1,6 @@
 //! The connection of one client process to its store, which is opened once the store responds.
 
-use super::capacities::CapacityNews;
+use super::capacities::MismatchQueue;
 use super::credentials::SuppliedCredentials;
 use crate::store::Store;
 use leasehold::url::Scheme;
@@ -14,7 +14,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time between connection attempts, regardless of how many requests are waiting.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A process that uses the agent, and its store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,23 +32,23 @@ pub struct ClientKey {
 }
 
 /// A library client that has connected. It reconnects by itself.
-pub struct Connected {
+pub struct ConnectedClient {
     /// The client.
     pub client: Client,
     /// The capacity mismatches that the client has seen.
-    pub capacities: CapacityNews,
-    is_warned: Cell<bool>,
+    pub mismatches: MismatchQueue,
+    warned_about_name: Cell<bool>,
     /// The warnings about the store that the process has not received yet.
-    of_store: RefCell<Vec<String>>,
+    store_warnings: RefCell<Vec<String>>,
 }
 
-impl Connected {
+impl ConnectedClient {
     /// Returns the warnings about the store and the first about a lock name, each once per process.
-    pub fn warnings(&self, guards: &[Guard]) -> Vec<String> {
-        let of_name = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
-        let mut warnings = self.of_store.take();
-        warnings.extend(of_name.filter(|_| !self.is_warned.replace(true)));
-        warnings
+    pub fn take_warnings(&self, guards: &[Guard]) -> Vec<String> {
+        let warning = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
+        let mut all = self.store_warnings.take();
+        all.extend(warning.filter(|_| !self.warned_about_name.replace(true)));
+        all
     }
 }
 
@@ -56,11 +56,11 @@ impl Connected {
 pub struct StoreLink {
     key: ClientKey,
     credentials: Arc<SuppliedCredentials>,
-    connected: OnceCell<Connected>,
-    failure: RefCell<Option<Error>>,
+    connected: OnceCell<ConnectedClient>,
+    last_error: RefCell<Option<Error>>,
     is_connecting: Cell<bool>,
-    attempt_ended: Notify,
-    created: Instant,
+    attempt_done: Notify,
+    created_at: Instant,
 }
 
 impl StoreLink {
@@ -70,10 +70,10 @@ impl StoreLink {
             key,
             credentials: Arc::default(),
             connected: OnceCell::new(),
-            failure: RefCell::default(),
+            last_error: RefCell::default(),
             is_connecting: Cell::new(false),
-            attempt_ended: Notify::new(),
-            created: Instant::now(),
+            attempt_done: Notify::new(),
+            created_at: Instant::now(),
         }
     }
 
@@ -92,7 +92,7 @@ impl StoreLink {
     }
 
     /// Returns the client if it is connected.
-    pub fn connected(&self) -> Option<&Connected> {
+    pub fn connected(&self) -> Option<&ConnectedClient> {
         self.connected.get()
     }
 
@@ -101,77 +101,77 @@ impl StoreLink {
     ///
     /// # Errors
     /// The error of that attempt.
-    pub async fn attempt(self: &Rc<StoreLink>) -> Result<&Connected, Error> {
+    pub async fn try_connect(self: &Rc<StoreLink>) -> Result<&ConnectedClient, Error> {
         if self.connected().is_none() {
-            let ended = self.attempt_ended.notified();
+            let done = self.attempt_done.notified();
             if !self.is_connecting.replace(true) {
-                spawn_local(Rc::clone(self).connect());
+                spawn_local(Rc::clone(self).run_attempt());
             }
-            ended.await;
+            done.await;
         }
-        self.connected().ok_or_else(|| self.failure())
+        self.connected().ok_or_else(|| self.error())
     }
 
     /// Returns the client, retrying the connection for up to `limit`.
     ///
     /// # Errors
     /// An error that retries cannot fix, or the last error once `limit` has passed.
-    pub async fn wait(self: &Rc<StoreLink>, limit: Duration) -> Result<&Connected, Error> {
-        let begun = Instant::now();
+    pub async fn connect(self: &Rc<StoreLink>, limit: Duration) -> Result<&ConnectedClient, Error> {
+        let started = Instant::now();
         // Even a healthy store may take longer for its first reply than a short wait allows.
-        let is_first = self.failure.borrow().is_none();
-        let first_limit = if is_first { limit.max(self.answer_limit()) } else { limit };
+        let is_first = self.last_error.borrow().is_none();
+        let first_limit = if is_first { limit.max(self.reply_timeout()) } else { limit };
         // A zero wait means one attempt, as it does for a lock. The attempt has its own timeouts.
         let first_limit = if limit.is_zero() { Duration::MAX } else { first_limit };
-        let first = timeout(first_limit, self.attempt()).await;
-        let mut result = first.unwrap_or_else(|_| Err(self.failure()));
+        let first = timeout(first_limit, self.try_connect()).await;
+        let mut result = first.unwrap_or_else(|_| Err(self.error()));
         let retries = async {
             while result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable) {
-                sleep(self.until_retry()).await;
-                result = self.attempt().await;
+                sleep(self.retry_delay()).await;
+                result = self.try_connect().await;
             }
         };
-        let _ = timeout(limit.saturating_sub(begun.elapsed()), retries).await;
+        let _ = timeout(limit.saturating_sub(started.elapsed()), retries).await;
         result
     }
 
-    async fn connect(self: Rc<StoreLink>) {
+    async fn run_attempt(self: Rc<StoreLink>) {
         let ClientKey { store, pid, program, label, credentials } = &self.key;
-        let client = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
-        let (client, capacities) = CapacityNews::of(client);
-        let connected = if credentials.is_some() {
+        let builder = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
+        let (builder, mismatches) = MismatchQueue::attach(builder);
+        let result = if credentials.is_some() {
             let supplied = Arc::clone(&self.credentials);
-            store.connect_ignoring_url_file(client.credentials(move || supplied.current())).await
+            store.connect_ignoring_url_file(builder.credentials(move || supplied.current())).await
         } else {
-            store.connect_with(client).await
+            store.connect_with(builder).await
         };
-        match connected {
-            Ok(client) => drop(self.connected.set(Connected {
-                of_store: RefCell::new(client.warnings()),
+        match result {
+            Ok(client) => drop(self.connected.set(ConnectedClient {
+                store_warnings: RefCell::new(client.warnings()),
                 client,
-                capacities,
-                is_warned: Cell::new(false),
+                mismatches,
+                warned_about_name: Cell::new(false),
             })),
-            Err(error) => drop(self.failure.replace(Some(error))),
+            Err(error) => drop(self.last_error.replace(Some(error))),
         }
         self.is_connecting.set(false);
-        self.attempt_ended.notify_waiters();
+        self.attempt_done.notify_waiters();
     }
 
-    fn failure(&self) -> Error {
-        let silent = || Error::unavailable(format!("{} does not answer", self.key.store.title()));
-        self.failure.borrow().clone().unwrap_or_else(silent)
+    fn error(&self) -> Error {
+        let no_reply = || Error::unavailable(format!("{} does not answer", self.key.store.title()));
+        self.last_error.borrow().clone().unwrap_or_else(no_reply)
     }
 
     /// Returns how long this store may take for one reply, as in a non-blocking acquire.
-    fn answer_limit(&self) -> Duration {
+    fn reply_timeout(&self) -> Duration {
         let is_http = matches!(self.key.store.scheme(), Some(Scheme::Objects | Scheme::Kubernetes));
         Duration::from_secs(if is_http { 10 } else { 2 })
     }
 
     /// Returns the time until the next attempt, which is at the same instant for all requests.
-    fn until_retry(&self) -> Duration {
-        let passed = self.created.elapsed().as_nanos() % RETRY.as_nanos();
-        RETRY - Duration::from_nanos(passed.try_into().unwrap_or_default())
+    fn retry_delay(&self) -> Duration {
+        let elapsed = self.created_at.elapsed().as_nanos() % RETRY_INTERVAL.as_nanos();
+        RETRY_INTERVAL - Duration::from_nanos(elapsed.try_into().unwrap_or_default())
     }
 }

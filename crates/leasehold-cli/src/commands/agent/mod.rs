@@ -1,18 +1,18 @@
 //! `leasehold agent`: holds locks for programs in any language (`docs/internals/protocol.md`).
 
-mod answers;
 mod capacities;
 mod claims;
 mod clients;
 mod credentials;
+mod detached;
 mod hold;
 mod instance;
 mod lines;
 mod link;
 mod requests;
+mod responses;
 mod server;
 mod session;
-mod stored;
 mod ticket;
 
 use crate::args::Agent;
@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long the agent tries the store at startup, to detect an invalid URL.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+const URL_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds locks until the last client has disconnected.
 pub fn agent(args: Agent) -> Result<Code, Fault> {
@@ -56,16 +56,16 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
 async fn serve(args: Agent) -> Result<Code, Fault> {
     // No signal may terminate the process: a signal to a whole process group also reaches the
     // agent, while its clients still need their locks.
-    let end = service::agent_shutdown_signal().map_err(os_fault)?;
+    let signal = service::agent_shutdown_signal().map_err(os_fault)?;
     if args.store.url.is_some() || args.store.url_file.is_some() {
-        check(&Store::choose_any(&args.store.to_options())?).await?;
+        check_url(&Store::choose_any(&args.store.to_options())?).await?;
     }
     let server = Rc::new(AgentServer::new(args.store.to_options()));
     let code = Cell::new(exit::OK);
-    let end = async { code.set(Code::from_shutdown(end.await)) };
+    let shutdown = async { code.set(Code::from_shutdown(signal.await)) };
     let bind = |path: &Path| {
-        let wrong = |error| Fault::usage(format!("--socket {}: {error}", path.display()));
-        AgentListener::bind(path, args.mode).map_err(wrong)
+        let to_fault = |error| Fault::usage(format!("--socket {}: {error}", path.display()));
+        AgentListener::bind(path, args.mode).map_err(to_fault)
     };
     // A service manager may own the socket, so that new clients queue up during an agent restart.
     let listener = match AgentListener::inherited().map_err(os_fault)? {
@@ -74,61 +74,61 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
     };
     match listener {
         Some(listener) if args.socket.is_some() && !args.detach => {
-            serve_host(&server, listener, args.store.quiet, end).await;
+            serve_shared(&server, listener, args.store.quiet, shutdown).await;
         }
         Some(mut listener) => {
-            server.accept(&mut listener, true, server.abandoned()).await;
+            server.accept(&mut listener, true, server.wait_until_unused()).await;
             listener.remove_private_dir();
         }
-        None => serve_pipes(&server).await?,
+        None => serve_stdio(&server).await?,
     }
     server.clients.close().await;
     Ok(code.get())
 }
 
 /// Reports an invalid URL at startup. A store that is down is accepted, since it may recover.
-async fn check(store: &Store) -> Result<(), Fault> {
-    match timeout(FIRST_LOOK, store.connect_read_only()).await {
+async fn check_url(store: &Store) -> Result<(), Fault> {
+    match timeout(URL_CHECK_TIMEOUT, store.connect_read_only()).await {
         Ok(Err(error)) if error.kind() == leasehold::ErrorKind::Config => Err(error.into()),
         _ => Ok(()),
     }
 }
 
 /// Serves all clients until `shutdown`, and then those with locks until they have released them.
-async fn serve_host(
+async fn serve_shared(
     server: &Rc<AgentServer>,
     mut listener: AgentListener,
     quiet: bool,
-    end: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()>,
 ) {
-    let say = |text: &str| {
+    let log = |text: &str| {
         if !quiet {
             print_message(text);
         }
     };
-    say("serving the programs of this host");
-    server.accept(&mut listener, false, end).await;
+    log("serving the programs of this host");
+    server.accept(&mut listener, false, shutdown).await;
     drop(listener);
-    say("serving no new clients, and ending with the last lock");
+    log("serving no new clients, and ending with the last lock");
     server.close_idle();
-    server.left_alone().await;
+    server.wait_until_empty().await;
 }
 
 /// Serves the parent process on stdin and stdout.
-async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
+async fn serve_stdio(server: &Rc<AgentServer>) -> Result<(), Fault> {
     if io::stdin().is_terminal() {
         print_message(
             "reading requests as lines of JSON until Ctrl-D; `leasehold agent --help` tells more",
         );
     }
-    let streams = StandardStreams::new().map_err(no_pipe)?;
-    let client = streams.connection().map_err(no_pipe)?;
+    let streams = StandardStreams::new().map_err(stdio_fault)?;
+    let client = streams.connection().map_err(stdio_fault)?;
     Session::serve(server.context(), client).await;
     Ok(())
 }
 
 /// Explains the error if stdin or stdout is a regular file, which the OS cannot poll.
-fn no_pipe(error: io::Error) -> Fault {
+fn stdio_fault(error: io::Error) -> Fault {
     if error.kind() == ErrorKind::PermissionDenied {
         return Fault::usage(
             "the agent reads and writes pipes, not files: write `cat FILE | leasehold agent | cat`",

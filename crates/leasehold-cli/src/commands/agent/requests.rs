@@ -18,45 +18,45 @@ use std::time::Duration;
 pub const VERSION: u64 = 2;
 
 /// How many locks one `acquire` may request, since version 2.
-const MOST_NAMES: usize = 10_000;
+const MAX_NAMES: usize = 10_000;
 
 /// A request of a client.
 #[derive(Debug)]
 pub enum AgentRequest {
     /// Opens the session.
-    Hello(Hello),
+    Hello(HelloRequest),
     /// Acquires a lock.
-    Acquire(Box<AcquireOrder>),
+    Acquire(Box<AcquireRequest>),
     /// Returns how long a lock is guaranteed.
-    Check(CheckOrder),
+    Check(CheckRequest),
     /// Keeps one permit of a lock, so that a writer becomes a reader.
-    Downgrade(OfHold),
+    Downgrade(HoldRef),
     /// Releases a lock, or cancels a wait or a watch.
-    Release(OfHold),
+    Release(HoldRef),
     /// Leaves a lock in the store for another process.
-    Detach(DetachOrder),
+    Detach(DetachRequest),
     /// Takes over a detached lock.
-    Resume(ResumeOrder),
+    Resume(ResumeRequest),
     /// Releases a lock whose agent has exited.
-    Free(Box<FreeOrder>),
+    Free(Box<FreeRequest>),
     /// Lists the locks of the store.
     List,
     /// Shows the holders and waiters of a lock.
-    Inspect(OfName),
+    Inspect(LockRef),
     /// Reports each change of the holders.
-    Watch(OfName),
+    Watch(LockRef),
     /// Force-releases a lock.
-    Revoke(OfName),
+    Revoke(LockRef),
     /// Changes how many permits a semaphore has while it is in use.
-    Resize(ResizeOrder),
+    Resize(ResizeRequest),
     /// Supplies the credentials for the next connections to the store.
-    Credentials(Box<CredentialsOrder>),
+    Credentials(Box<CredentialsRequest>),
 }
 
 /// The first request of a connection.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Hello {
+pub struct HelloRequest {
     /// The newest protocol version that the client supports.
     pub version: u64,
     /// The store; by default the agent's own.
@@ -78,7 +78,7 @@ pub struct Hello {
 /// An `acquire` request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct AcquireOrder {
+pub struct AcquireRequest {
     /// The name of the lock.
     pub name: String,
     /// Several locks at once, instead of `name`.
@@ -112,7 +112,7 @@ pub struct AcquireOrder {
 
 /// A `detach` request.
 #[derive(Debug, Deserialize)]
-pub struct DetachOrder {
+pub struct DetachRequest {
     /// The id of the `acquire` or `resume`.
     pub hold: u64,
     /// The minimum time for which the store keeps the lock.
@@ -121,14 +121,14 @@ pub struct DetachOrder {
 
 /// A `resume` request.
 #[derive(Debug, Deserialize)]
-pub struct ResumeOrder {
+pub struct ResumeRequest {
     /// The ticket from a `detach`, exactly as the user passed it.
     pub ticket: String,
 }
 
 /// A `free` request.
 #[derive(Debug, Deserialize)]
-pub struct FreeOrder {
+pub struct FreeRequest {
     /// The agent that held the locks.
     pub instance: String,
     /// The claim id of each lock, by name.
@@ -140,7 +140,7 @@ pub struct FreeOrder {
 
 /// A `check` request, which may also change the limits of its hold.
 #[derive(Debug, Deserialize)]
-pub struct CheckOrder {
+pub struct CheckRequest {
     /// The id of the `acquire`.
     pub hold: u64,
     /// Replaces the hold's `max_hold_ms`, counted from now.
@@ -151,28 +151,28 @@ pub struct CheckOrder {
 
 /// Version 1 ignores `min_hold_ms`, like any other unknown field.
 #[derive(Deserialize)]
-struct FirstCheckOrder {
+struct CheckRequestV1 {
     hold: u64,
     max_hold_ms: Option<u64>,
 }
 
 /// A request about a hold, a wait or a watch.
 #[derive(Debug, Deserialize)]
-pub struct OfHold {
+pub struct HoldRef {
     /// The id of the request that started it.
     pub hold: u64,
 }
 
 /// A request about a lock.
 #[derive(Debug, Deserialize)]
-pub struct OfName {
+pub struct LockRef {
     /// The name of the lock.
     pub name: String,
 }
 
 /// A `resize` request.
 #[derive(Debug, Deserialize)]
-pub struct ResizeOrder {
+pub struct ResizeRequest {
     /// The name of the semaphore.
     pub name: String,
     /// The semaphore's new capacity.
@@ -182,7 +182,7 @@ pub struct ResizeOrder {
 /// A `credentials` request. Its `Debug` output contains no secrets.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct CredentialsOrder {
+pub struct CredentialsRequest {
     user: Option<String>,
     password: Option<String>,
     /// The store's URL with new credentials, instead of `user` and `password`.
@@ -191,27 +191,27 @@ pub struct CredentialsOrder {
     pub wait: bool,
 }
 
-impl CredentialsOrder {
+impl CredentialsRequest {
     /// Returns the credentials for `store`, or `None` if the client has no new ones.
     ///
     /// # Errors
     /// The fields contradict each other, or the URL is that of another store.
-    pub fn credentials(self, store: &Store) -> Result<Option<Credentials>, Error> {
+    pub fn into_credentials(self, store: &Store) -> Result<Option<Credentials>, Error> {
         match (self.url, self.user, self.password) {
             (None, Some(user), Some(password)) => {
                 Ok(Some(Credentials::password(password).user(user)))
             }
             (None, None, password) => Ok(password.map(Credentials::password)),
             (Some(url), None, None) => {
-                let why = "the URL differs from that of hello in more than its credentials";
-                store.credentials_in(&clean_url(&url)?).map(Some).ok_or_else(|| Error::config(why))
+                let msg = "the URL differs from that of hello in more than its credentials";
+                store.credentials_in(&clean_url(&url)?).map(Some).ok_or_else(|| Error::config(msg))
             }
             _ => Err(Error::config("credentials has a password with an optional user, or a url")),
         }
     }
 }
 
-impl fmt::Debug for CredentialsOrder {
+impl fmt::Debug for CredentialsRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CredentialsRequest").finish_non_exhaustive()
     }
@@ -219,7 +219,7 @@ impl fmt::Debug for CredentialsOrder {
 
 /// The error for a line that is not a valid request.
 #[derive(Debug)]
-pub struct Unreadable {
+pub struct ParseError {
     /// The id, if the line has one.
     pub id: Option<u64>,
     /// A human-readable description.
@@ -233,19 +233,19 @@ pub struct Unreadable {
 ///
 /// # Errors
 /// Invalid JSON, an unknown request, or a field that is missing, unknown or of the wrong type.
-pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), Unreadable> {
+pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), ParseError> {
     let mut head = RequestHead::default();
-    let read = head.read(line).and_then(|()| {
+    let result = head.read(line).and_then(|()| {
         let id = head.id.ok_or_else(|| de::Error::missing_field("id"))?;
-        Ok((id, head.request(line, version)?))
+        Ok((id, head.parse_body(line, version)?))
     });
-    read.map_err(|error| Unreadable { id: head.id, message: error.to_string() })
+    result.map_err(|error| ParseError { id: head.id, message: error.to_string() })
 }
 
 /// Returns the id of a truncated request, if `prefix` contains it.
-pub fn id_in(start: &[u8]) -> Option<u64> {
+pub fn parse_id(prefix: &[u8]) -> Option<u64> {
     let mut head = RequestHead::default();
-    let _ = head.read(start);
+    let _ = head.read(prefix);
     head.id
 }
 
@@ -271,18 +271,18 @@ enum AgentVerb {
 
 /// The fields of `acquire`. Version 1 lacks the last one.
 #[rustfmt::skip]
-const OF_ACQUIRE: [&str; 13] = [
+const ACQUIRE_FIELDS: [&str; 13] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
     "lock_delay_ms", "silence_ms", "replicas", "fsync", "label",
 ];
 
 impl AgentVerb {
     /// Returns the fields that a request may have besides `id` and `do`; `None` allows any.
-    fn fields(self, version: u64) -> Option<&'static [&'static str]> {
+    fn allowed_fields(self, version: u64) -> Option<&'static [&'static str]> {
         Some(match (self, version) {
-            (AgentVerb::Acquire, 1) => &OF_ACQUIRE[..OF_ACQUIRE.len() - 1],
+            (AgentVerb::Acquire, 1) => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 1],
             (AgentVerb::Hello, _) | (_, 1) => return None,
-            (AgentVerb::Acquire, _) => &OF_ACQUIRE,
+            (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
             (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms"],
             (AgentVerb::Downgrade | AgentVerb::Release, _) => &["hold"],
             (AgentVerb::Detach, _) => &["hold", "ttl_ms"],
@@ -298,15 +298,15 @@ impl AgentVerb {
 
 /// A string that is copied only if it has escapes.
 #[derive(Deserialize)]
-struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
+struct JsonStr<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// The fields that all requests have, as far as the line could be parsed.
 #[derive(Default)]
 struct RequestHead<'a> {
     id: Option<u64>,
-    verb: Option<JsonText<'a>>,
+    verb: Option<JsonStr<'a>>,
     /// The names of the other fields.
-    fields: SmallVec<[JsonText<'a>; 8]>,
+    fields: SmallVec<[JsonStr<'a>; 8]>,
 }
 
 impl<'a> RequestHead<'a> {
@@ -316,20 +316,20 @@ impl<'a> RequestHead<'a> {
         json.end()
     }
 
-    fn request(&self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
-        let JsonText(verb) = self.verb.as_ref().ok_or_else(|| de::Error::missing_field("do"))?;
+    fn parse_body(&self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
+        let JsonStr(verb) = self.verb.as_ref().ok_or_else(|| de::Error::missing_field("do"))?;
         let verb = AgentVerb::deserialize(StrDeserializer::new(verb))?;
-        if let Some(known) = verb.fields(version)
-            && let Some(unknown) = self.fields.iter().find(|field| !known.contains(&&*field.0))
+        if let Some(allowed) = verb.allowed_fields(version)
+            && let Some(unknown) = self.fields.iter().find(|field| !allowed.contains(&&*field.0))
         {
-            return Err(de::Error::unknown_field(&unknown.0, known));
+            return Err(de::Error::unknown_field(&unknown.0, allowed));
         }
         Ok(match verb {
             AgentVerb::Hello => AgentRequest::Hello(serde_json::from_slice(line)?),
             AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
             AgentVerb::Check if version == 1 => {
-                let FirstCheckOrder { hold, max_hold_ms } = serde_json::from_slice(line)?;
-                AgentRequest::Check(CheckOrder { hold, max_hold_ms, min_hold_ms: None })
+                let CheckRequestV1 { hold, max_hold_ms } = serde_json::from_slice(line)?;
+                AgentRequest::Check(CheckRequest { hold, max_hold_ms, min_hold_ms: None })
             }
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),
             AgentVerb::Downgrade => AgentRequest::Downgrade(serde_json::from_slice(line)?),
@@ -355,7 +355,7 @@ impl<'a> Visitor<'a> for &mut RequestHead<'a> {
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some(field) = map.next_key::<JsonText<'a>>()? {
+        while let Some(field) = map.next_key::<JsonStr<'a>>()? {
             match &*field.0 {
                 "id" if self.id.is_some() => return Err(de::Error::duplicate_field("id")),
                 "do" if self.verb.is_some() => return Err(de::Error::duplicate_field("do")),
@@ -371,7 +371,7 @@ impl<'a> Visitor<'a> for &mut RequestHead<'a> {
     }
 }
 
-impl AcquireOrder {
+impl AcquireRequest {
     /// Returns the TTL of the lock.
     pub fn ttl(&self) -> Duration {
         self.ttl_ms.map_or(DEFAULT_TTL, Duration::from_millis)
@@ -386,9 +386,9 @@ impl AcquireOrder {
     ///
     /// # Errors
     /// The options contradict each other, or there are too many names.
-    pub fn check(&self, version: u64) -> Result<(), Error> {
+    pub fn validate(&self, version: u64) -> Result<(), Error> {
         let (is_set, has_permits) = (!self.names.is_empty(), self.permits.is_some());
-        let why = match version {
+        let msg = match version {
             1 if is_set && (has_permits || self.shared.is_some()) => {
                 "several locks at once are mutexes: leave permits and shared out".into()
             }
@@ -400,12 +400,12 @@ impl AcquireOrder {
                 "several locks at once are mutexes or read-write locks: leave permits out".into()
             }
             _ if is_set && !self.name.is_empty() => "write name or names, not both".into(),
-            _ if self.names.len() > MOST_NAMES => {
-                format!("an acquire has at most {MOST_NAMES} names, got {}", self.names.len())
+            _ if self.names.len() > MAX_NAMES => {
+                format!("an acquire has at most {MAX_NAMES} names, got {}", self.names.len())
             }
             _ => return Ok(()),
         };
-        Err(Error::config(why))
+        Err(Error::config(msg))
     }
 
     /// Returns the locks with their options. The agent itself enforces `max_hold_ms`, so that a
@@ -452,17 +452,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_that_a_request_leaves_out_have_their_defaults() {
+    fn omitted_fields_have_defaults() {
         let line = br#"{"id":2,"do":"acquire","name":"a","ttl_ms":500}"#;
 
-        let (id, AgentRequest::Acquire(order)) = parse(line, 1).unwrap() else { panic!() };
+        let (id, AgentRequest::Acquire(req)) = parse(line, 1).unwrap() else { panic!() };
 
-        assert_eq!((id, order.name.as_str(), order.ttl()), (2, "a", Duration::from_millis(500)));
-        assert_eq!((order.wait_ms, order.permits, order.lock_delay_ms), (None, None, 0));
+        assert_eq!((id, req.name.as_str(), req.ttl()), (2, "a", Duration::from_millis(500)));
+        assert_eq!((req.wait_ms, req.permits, req.lock_delay_ms), (None, None, 0));
     }
 
     #[test]
-    fn a_request_that_cannot_be_read_keeps_its_id_wherever_that_stands() {
+    fn parse_error_keeps_id_at_any_position() {
         for line in [
             r#"{"id":7,"do":"acquire","name":"\ud800"}"#,
             r#"{"do":"dance","id":7}"#,

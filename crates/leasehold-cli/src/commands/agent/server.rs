@@ -1,6 +1,6 @@
 //! Accepts the clients of an agent, and detects when the last one has disconnected.
 
-use super::clients::StoreClients;
+use super::clients::ClientPool;
 use super::lines::Outbox;
 use super::session::{Session, SessionContext};
 use crate::args::options::StoreOptions;
@@ -15,28 +15,28 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How long an agent that was started by a client waits for its first connection.
-const FIRST_CONNECTION: Duration = Duration::from_secs(10);
+const FIRST_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-const RETRY: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The state that all connections share.
 pub struct AgentServer {
     /// The pool of library clients.
-    pub clients: Rc<StoreClients>,
+    pub clients: Rc<ClientPool>,
     sessions: Cell<usize>,
     session_ended: Notify,
     /// True once the agent is shutting down: connections without a lock are then closed.
-    closes: watch::Sender<bool>,
+    closing: watch::Sender<bool>,
 }
 
 impl AgentServer {
     /// Creates a server whose clients use `store` unless they specify another.
     pub fn new(store: StoreOptions) -> AgentServer {
         AgentServer {
-            clients: Rc::new(StoreClients::new(store)),
+            clients: Rc::new(ClientPool::new(store)),
             sessions: Cell::new(0),
             session_ended: Notify::new(),
-            closes: watch::Sender::new(false),
+            closing: watch::Sender::new(false),
         }
     }
 
@@ -44,27 +44,27 @@ impl AgentServer {
     pub async fn accept(
         self: &Rc<AgentServer>,
         listener: &mut AgentListener,
-        own_user: bool,
-        end: impl Future<Output = ()>,
+        same_user_only: bool,
+        shutdown: impl Future<Output = ()>,
     ) {
-        let mut end = pin!(end);
+        let mut shutdown = pin!(shutdown);
         loop {
             tokio::select! {
-                () = &mut end => return,
+                () = &mut shutdown => return,
                 accepted = listener.accept() => match accepted {
-                    Ok(client) => self.serve(client, own_user),
+                    Ok(client) => self.serve(client, same_user_only),
                     // Too many open files. Another client's disconnect frees some.
-                    Err(_) => sleep(RETRY).await,
+                    Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
                 },
             }
         }
     }
 
-    fn serve(self: &Rc<AgentServer>, client: AcceptedConnection, own_user: bool) {
+    fn serve(self: &Rc<AgentServer>, client: AcceptedConnection, same_user_only: bool) {
         let server = Rc::clone(self);
         server.sessions.set(server.sessions.get() + 1);
         spawn_local(async move {
-            if let Some(user) = client.foreign_to_uid.filter(|_| own_user) {
+            if let Some(user) = client.foreign_to_uid.filter(|_| same_user_only) {
                 let error = Error::permission(format!("this agent serves user {user} only"));
                 let (outbox, write) = Outbox::new(client.output);
                 outbox.fail(1, error);
@@ -80,26 +80,26 @@ impl AgentServer {
 
     /// Closes each connection as soon as it has no lock.
     pub fn close_idle(&self) {
-        self.closes.send_replace(true);
+        self.closing.send_replace(true);
     }
 
     /// Returns the context of a new session.
     pub fn context(&self) -> SessionContext<'_> {
-        SessionContext { clients: &self.clients, closes: self.closes.subscribe() }
+        SessionContext { clients: &self.clients, closing: self.closing.subscribe() }
     }
 
     /// Waits until no connection is left.
-    pub async fn left_alone(&self) {
+    pub async fn wait_until_empty(&self) {
         while self.sessions.get() > 0 {
             self.session_ended.notified().await;
         }
     }
 
     /// Waits until the last connection has closed, or until the first one fails to arrive in time.
-    pub async fn abandoned(&self) {
-        let first_ended = timeout(FIRST_CONNECTION, self.session_ended.notified()).await.is_ok();
-        if first_ended || self.sessions.get() > 0 {
-            self.left_alone().await;
+    pub async fn wait_until_unused(&self) {
+        let had_client = timeout(FIRST_CLIENT_TIMEOUT, self.session_ended.notified()).await.is_ok();
+        if had_client || self.sessions.get() > 0 {
+            self.wait_until_empty().await;
         }
     }
 }

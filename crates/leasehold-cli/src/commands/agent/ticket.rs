@@ -2,7 +2,7 @@
 //!
 //! Tickets stay in queues and databases across an upgrade, so this format must remain readable.
 
-use super::requests::AcquireOrder;
+use super::requests::AcquireRequest;
 use crate::output::view::millis;
 use crate::store::stable_hash;
 use base64::Engine;
@@ -63,27 +63,27 @@ impl Ticket {
     /// There are more than [`MAX_LOCKS`] locks.
     pub fn new(
         guards: &[Guard],
-        order: &AcquireOrder,
+        request: &AcquireRequest,
         min_hold: Duration,
-        store: &str,
+        fingerprint: &str,
     ) -> Result<Ticket, Error> {
         if guards.len() > MAX_LOCKS {
-            let why = format!("at most {MAX_LOCKS} locks can be detached, got {}", guards.len());
-            return Err(Error::config(why));
+            let msg = format!("at most {MAX_LOCKS} locks can be detached, got {}", guards.len());
+            return Err(Error::config(msg));
         }
         let mut locks: Vec<_> =
             guards.iter().map(|guard| (guard.resource().to_string(), guard.fence())).collect();
-        locks.sort_by_key(|(name, _)| name != order.first_name());
+        locks.sort_by_key(|(name, _)| name != request.first_name());
         let options = TicketOptions {
-            store: short(store).into(),
-            is_set: !order.names.is_empty(),
-            permits: order.permits,
-            shared: order.shared,
-            ttl_ms: order.ttl_ms,
+            store: short_hash(fingerprint).into(),
+            is_set: !request.names.is_empty(),
+            permits: request.permits,
+            shared: request.shared,
+            ttl_ms: request.ttl_ms,
             min_hold_ms: millis(min_hold),
-            lock_delay_ms: order.lock_delay_ms,
-            replicas: order.replicas,
-            fsync: order.fsync,
+            lock_delay_ms: request.lock_delay_ms,
+            replicas: request.replicas,
+            fsync: request.fsync,
         };
         Ok(Ticket { locks, options })
     }
@@ -91,10 +91,10 @@ impl Ticket {
     /// Returns the ticket as URL-safe text.
     pub fn encode(&self) -> String {
         let locks = self.locks.iter();
-        let locks = locks.map(|(name, it)| (name.clone(), it.claim.to_string(), it.token.as_u64()));
+        let locks = locks.map(|(name, f)| (name.clone(), f.claim.to_string(), f.token.as_u64()));
         let json: TicketJson<_> = (locks.collect(), &self.options);
         let body = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&json).expect("its keys are strings"));
-        format!("{PREFIX}{body}.{}", short(&stable_hash(&body)))
+        format!("{PREFIX}{body}.{}", short_hash(&stable_hash(&body)))
     }
 
     /// Parses a ticket, ignoring all whitespace and any surrounding quotes.
@@ -102,11 +102,11 @@ impl Ticket {
     /// # Errors
     /// `text` is not a valid ticket. The message omits it, since a ticket gives access to its lock.
     pub fn decode(text: &str) -> Result<Ticket, Error> {
-        let text = text.replace(|it: char| it.is_whitespace() || it == '\u{feff}', "");
+        let text = text.replace(|c: char| c.is_whitespace() || c == '\u{feff}', "");
         let text = text.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']);
-        let why = match text.strip_prefix(PREFIX).map(|rest| rest.rsplit_once('.')) {
-            Some(Some((body, checksum))) if checksum == short(&stable_hash(body)) => {
-                match Ticket::read(body) {
+        let reason = match text.strip_prefix(PREFIX).map(|rest| rest.rsplit_once('.')) {
+            Some(Some((body, checksum))) if checksum == short_hash(&stable_hash(body)) => {
+                match Ticket::decode_body(body) {
                     Some(ticket) => return Ok(ticket),
                     None => "this agent cannot read it; it may be from a later release",
                 }
@@ -119,26 +119,26 @@ impl Ticket {
             None if text.starts_with(&PREFIX.to_uppercase()) => "its letter case was changed",
             None => "expected the string that detach returns, which starts with `lh1.`",
         };
-        Err(Error::config(format!("invalid ticket: {why}")))
+        Err(Error::config(format!("invalid ticket: {reason}")))
     }
 
-    fn read(body: &str) -> Option<Ticket> {
+    fn decode_body(body: &str) -> Option<Ticket> {
         let (locks, options): TicketJson<TicketOptions> =
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).ok()?).ok()?;
         let max_locks = if options.is_set { MAX_LOCKS } else { 1 };
-        let lock = |(name, claim, token): (String, String, u64)| {
+        let parse_lock = |(name, claim, token): (String, String, u64)| {
             let epoch = u16::try_from(token >> Token::MAX_COUNTER.count_ones()).ok()?;
             let token = Token::new(epoch, token & Token::MAX_COUNTER)?;
             Some((name, Fence { token, claim: claim.parse().ok()? }))
         };
-        let locks: Vec<_> = locks.into_iter().map(lock).collect::<Option<_>>()?;
+        let locks: Vec<_> = locks.into_iter().map(parse_lock).collect::<Option<_>>()?;
         (1..=max_locks).contains(&locks.len()).then_some(Ticket { locks, options })
     }
 
     /// Returns the `acquire` request that a `resume` of this ticket is equivalent to.
-    pub fn order(&self) -> AcquireOrder {
+    pub fn to_request(&self) -> AcquireRequest {
         let (options, mut names) = (&self.options, self.locks.iter().map(|(name, _)| name.clone()));
-        AcquireOrder {
+        AcquireRequest {
             name: if options.is_set { String::new() } else { names.next().unwrap_or_default() },
             names: names.collect(),
             permits: options.permits,
@@ -149,23 +149,23 @@ impl Ticket {
             replicas: options.replicas,
             fsync: options.fsync,
             is_resumed: true,
-            ..AcquireOrder::default()
+            ..AcquireRequest::default()
         }
     }
 
     /// Returns the claim id and the token of one of the locks of [`Ticket::to_request`].
-    pub fn hold_of(&self, name: &ResourceName) -> Fence {
-        let lock = self.locks.iter().find(|(known, _)| known == name.as_str());
+    pub fn fence_of(&self, name: &ResourceName) -> Fence {
+        let lock = self.locks.iter().find(|(key, _)| key == name.as_str());
         lock.expect("the request has only the names of its ticket").1
     }
 
     /// Returns true if the locks were detached in the store with this fingerprint.
-    pub fn is_from(&self, store: &str) -> bool {
-        self.options.store == short(store)
+    pub fn is_from_store(&self, fingerprint: &str) -> bool {
+        self.options.store == short_hash(fingerprint)
     }
 }
 
-fn short(hash: &str) -> &str {
+fn short_hash(hash: &str) -> &str {
     &hash[hash.len().saturating_sub(HASH_DIGITS)..]
 }
 
@@ -194,14 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_that_of_its_first_release() {
+    fn format_is_stable() {
         let json = r#"[[["größe 1","00000000000000010000000000000002",27021597764222993]],{"u":"01234567","p":[2,5],"t":4000}]"#;
 
         assert_eq!(ticket().encode(), with_checksum(json));
     }
 
     #[test]
-    fn a_pasted_ticket_is_read_like_the_clean_one() {
+    fn decode_ignores_whitespace_and_quotes() {
         let text = ticket().encode();
         let (start, end) = text.split_at(76);
 
@@ -216,10 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_another_text_names_the_cause() {
+    fn decode_error_names_cause() {
         let text = ticket().encode();
 
-        for (wrong, cause) in [
+        for (invalid, cause) in [
             (" ".into(), "empty"),
             ("job 7".into(), "starts with"),
             (ClaimId::new(1, 2).to_string(), "claim id"),
@@ -230,8 +230,8 @@ mod tests {
             (with_checksum("[[],{}]"), "cannot read"),
             (with_checksum(r#"[[["a","no claim",1]],{}]"#), "cannot read"),
         ] {
-            let message = Ticket::decode(&wrong).unwrap_err().to_string();
-            assert!(message.contains(cause), "{wrong}: {message}");
+            let message = Ticket::decode(&invalid).unwrap_err().to_string();
+            assert!(message.contains(cause), "{invalid}: {message}");
         }
     }
 }

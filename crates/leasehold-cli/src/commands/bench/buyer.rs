@@ -1,6 +1,6 @@
 //! A buyer process. Its buyers acquire, read the stock, wait, sell and release until the sale ends.
 
-use super::measure::all;
+use super::measure::join_tasks;
 use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
 use super::protocols::{BenchHold, BenchLock};
 use crate::os::{self, child_process, json_lines, signals};
@@ -21,13 +21,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The hidden subcommand that starts a buyer process: `leasehold __buyers FD`.
-pub const HIDDEN: &str = "__buyers";
+pub const SUBCOMMAND: &str = "__buyers";
 
-const THOUGHT: Duration = Duration::from_millis(2);
+const THINK_TIME: Duration = Duration::from_millis(2);
 
 /// Runs a buyer process until the parent closes the socket or dies.
 pub fn main(args: &[OsString]) -> ExitCode {
-    match socket(args) {
+    match parent_socket(args) {
         Ok(socket) => {
             let _ = block_on(serve(socket));
             ExitCode::SUCCESS
@@ -39,7 +39,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
     }
 }
 
-fn socket(args: &[OsString]) -> io::Result<StdStream> {
+fn parent_socket(args: &[OsString]) -> io::Result<StdStream> {
     let [fd] = args else { return Err(ErrorKind::InvalidInput.into()) };
     let socket = child_process::parent_link(fd)?;
     // The parent handles the signals that a terminal sends to the whole process group.
@@ -51,21 +51,21 @@ fn socket(args: &[OsString]) -> io::Result<StdStream> {
 type MessageLines = Lines<BufReader<OwnedReadHalf>>;
 
 async fn serve(socket: StdStream) -> Result<(), Fault> {
-    let (reading, writing) = UnixStream::from_std(socket).map_err(os_fault)?.into_split();
-    let mut lines = BufReader::new(reading).lines();
-    let Some(setup) = next::<BuyerSetup>(&mut lines).await else { return Ok(()) };
+    let (reader, writer) = UnixStream::from_std(socket).map_err(os_fault)?.into_split();
+    let mut lines = BufReader::new(reader).lines();
+    let Some(setup) = read_message::<BuyerSetup>(&mut lines).await else { return Ok(()) };
     let (to_parent, messages) = unbounded_channel();
-    let writer = tokio::task::spawn_local(write_messages(writing, messages));
-    if let Err(fault) = buy_all(&setup, &mut lines, &to_parent).await {
+    let write_task = tokio::task::spawn_local(write_messages(writer, messages));
+    if let Err(fault) = run_buyers(&setup, &mut lines, &to_parent).await {
         let _ = to_parent.send(BuyerMessage::Failed { code: fault.code, message: fault.message });
     }
     drop(to_parent);
-    let _ = writer.await;
+    let _ = write_task.await;
     Ok(())
 }
 
 /// Runs the buyers until one fails or the parent closes the socket, which cancels every wait.
-async fn buy_all(
+async fn run_buyers(
     setup: &BuyerSetup,
     lines: &mut MessageLines,
     to_parent: &UnboundedSender<BuyerMessage>,
@@ -73,44 +73,44 @@ async fn buy_all(
     let (store, ttl) = (Store::from_url(&setup.url), Duration::from_millis(setup.ttl_ms));
     let lock = BenchLock::open(&store, setup.protocol, &setup.name, ttl).await?;
     let _ = to_parent.send(BuyerMessage::Up);
-    let mut answer = Ok(());
-    if next(lines).await == Some(ShopMessage::Open) {
+    let mut result = Ok(());
+    if read_message(lines).await == Some(ShopMessage::Open) {
         let (mut buyers, mut inboxes) = (JoinSet::new(), Vec::new());
         for buyer in 0..setup.buyers {
             let (inbox, replies) = unbounded_channel();
             inboxes.push(inbox);
             let shop = ShopConnection { buyer, to_parent: to_parent.clone(), replies };
-            buyers.spawn_local(buy(lock.clone(), shop));
+            buyers.spawn_local(run_buyer(lock.clone(), shop));
         }
         tokio::select! {
             () = read_replies(lines, &inboxes) => {}
-            Err(fault) = all(buyers) => answer = Err(fault),
+            Err(fault) = join_tasks(buyers) => result = Err(fault),
         }
     }
     lock.close().await;
-    answer
+    result
 }
 
-async fn buy(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
+async fn run_buyer(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
     loop {
-        let asked = os::now();
+        let requested_at = os::now();
         let hold = lock.acquire().await?;
         let entered_ns = os::now().as_nanos();
-        let mut goes_on = true;
+        let mut in_stock = true;
         if hold.is_held() {
-            let waited_ns = entered_ns.saturating_sub(asked.as_nanos());
+            let waited_ns = entered_ns.saturating_sub(requested_at.as_nanos());
             let entry = BuyerHold {
                 waited_ns,
                 entered_ns,
                 deadline_ns: hold.deadline().as_nanos(),
                 proof: hold.proof(),
             };
-            goes_on = shop.visit(entry, &hold).await;
+            in_stock = shop.try_buy(entry, &hold).await;
             let until_ns = os::now().min(hold.deadline()).as_nanos();
             shop.send(BuyerMessage::Left { buyer: shop.buyer, until_ns });
         }
         hold.release().await?;
-        if !goes_on {
+        if !in_stock {
             return Ok(());
         }
     }
@@ -128,18 +128,18 @@ impl ShopConnection {
     }
 
     /// Reads the stock, waits, checks the lock one last time, and sells. Returns false if sold out.
-    async fn visit(&mut self, entry: BuyerHold, hold: &BenchHold) -> bool {
+    async fn try_buy(&mut self, entry: BuyerHold, hold: &BenchHold) -> bool {
         let buyer = self.buyer;
         self.send(BuyerMessage::Entered { buyer, hold: entry });
-        let left = match self.replies.recv().await {
-            Some(ShopReply::Stock(left)) => left,
+        let stock = match self.replies.recv().await {
+            Some(ShopReply::Stock(stock)) => stock,
             Some(_) => return true,
             None => return false,
         };
-        if left == 0 {
+        if stock == 0 {
             return false;
         }
-        sleep(THOUGHT).await;
+        sleep(THINK_TIME).await;
         if !hold.is_held() {
             return true;
         }
@@ -147,19 +147,16 @@ impl ShopConnection {
         // here.
         self.send(BuyerMessage::Ready { buyer });
         if self.replies.recv().await == Some(ShopReply::Go) {
-            self.send(BuyerMessage::Sell { buyer, item: left });
+            self.send(BuyerMessage::Sell { buyer, item: stock });
             self.replies.recv().await;
         }
         true
     }
 }
 
-async fn write_messages(
-    mut writing: OwnedWriteHalf,
-    mut messages: UnboundedReceiver<BuyerMessage>,
-) {
+async fn write_messages(mut writer: OwnedWriteHalf, mut messages: UnboundedReceiver<BuyerMessage>) {
     while let Some(message) = messages.recv().await {
-        if writing.write_all(&json_lines::encode(&message)).await.is_err() {
+        if writer.write_all(&json_lines::encode(&message)).await.is_err() {
             return;
         }
     }
@@ -167,13 +164,13 @@ async fn write_messages(
 
 /// Dispatches the parent's replies to the buyers, until the parent closes the socket.
 async fn read_replies(lines: &mut MessageLines, inboxes: &[UnboundedSender<ShopReply>]) {
-    while let Some(message) = next(lines).await {
+    while let Some(message) = read_message(lines).await {
         if let ShopMessage::To(buyer, reply) = message {
             let _ = inboxes[buyer as usize].send(reply);
         }
     }
 }
 
-async fn next<T: serde::de::DeserializeOwned>(lines: &mut MessageLines) -> Option<T> {
+async fn read_message<T: serde::de::DeserializeOwned>(lines: &mut MessageLines) -> Option<T> {
     serde_json::from_str(&lines.next_line().await.ok()??).ok()
 }

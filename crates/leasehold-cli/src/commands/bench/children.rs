@@ -1,6 +1,6 @@
 //! The parent's side of the buyer processes: starts, messages, pauses and kills them.
 
-use super::buyer::HIDDEN;
+use super::buyer::SUBCOMMAND;
 use super::messages::{BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
 use super::shop::Buyer;
 use crate::os::{self, child_process, json_lines};
@@ -16,12 +16,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 /// How long the processes may take to disconnect from the store and exit.
-const FAREWELL: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All buyer processes of one run. Those that are left are killed on drop.
 #[derive(Debug)]
 pub struct BuyerProcesses {
-    members: Vec<BuyerProcess>,
+    processes: Vec<BuyerProcess>,
     messages: UnboundedReceiver<(usize, Option<BuyerMessage>)>,
 }
 
@@ -30,7 +30,7 @@ struct BuyerProcess {
     process: Child,
     /// `None` once the socket is closed for writing.
     writer: Option<OwnedWriteHalf>,
-    ended: bool,
+    exited: bool,
 }
 
 impl BuyerProcesses {
@@ -40,12 +40,12 @@ impl BuyerProcesses {
     /// The operating system cannot create a process or a socket.
     pub fn start(count: u32, setup: &BuyerSetup) -> io::Result<BuyerProcesses> {
         let (sender, messages) = unbounded_channel();
-        let mut children = BuyerProcesses { members: Vec::new(), messages };
-        for number in 0..count as usize {
+        let mut children = BuyerProcesses { processes: Vec::new(), messages };
+        for index in 0..count as usize {
             let (process, socket) = spawn(setup)?;
-            let (reading, writing) = socket.into_split();
-            tokio::task::spawn_local(read_messages(number, reading, sender.clone()));
-            children.members.push(BuyerProcess { process, writer: Some(writing), ended: false });
+            let (reader, writer) = socket.into_split();
+            tokio::task::spawn_local(read_messages(index, reader, sender.clone()));
+            children.processes.push(BuyerProcess { process, writer: Some(writer), exited: false });
         }
         Ok(children)
     }
@@ -56,48 +56,48 @@ impl BuyerProcesses {
     }
 
     /// Notifies all processes that the shop is open.
-    pub fn open(&self) {
-        self.members.iter().for_each(|member| member.send(ShopMessage::Open));
+    pub fn open_shop(&self) {
+        self.processes.iter().for_each(|child| child.send(ShopMessage::Open));
     }
 
     /// Sends a reply to a buyer.
     pub fn reply(&self, (process, buyer): Buyer, reply: ShopReply) {
-        self.members[process].send(ShopMessage::To(buyer, reply));
+        self.processes[process].send(ShopMessage::To(buyer, reply));
     }
 
     /// Kills a process, and waits until it is dead.
-    pub fn kill(&mut self, number: usize) {
-        self.members[number].kill();
+    pub fn kill(&mut self, index: usize) {
+        self.processes[index].kill();
     }
 
     /// Pauses a process with SIGSTOP.
-    pub fn stop(&self, number: usize) {
-        self.members[number].signal(Signal::STOP);
+    pub fn pause(&self, index: usize) {
+        self.processes[index].signal(Signal::STOP);
     }
 
     /// Resumes a paused process.
-    pub fn go_on(&self, number: usize) {
-        self.members[number].signal(Signal::CONT);
+    pub fn resume(&self, index: usize) {
+        self.processes[index].signal(Signal::CONT);
     }
 
     /// Returns true if the process was killed or is known to have exited.
-    pub fn is_gone(&self, number: usize) -> bool {
-        self.members[number].ended
+    pub fn is_dead(&self, index: usize) -> bool {
+        self.processes[index].exited
     }
 
     /// Closes every socket, so that the processes release their locks, and waits until they exit.
     /// Kills those that take too long, or all of them if this future is dropped.
-    pub async fn see_out(mut self) {
-        for member in &mut self.members {
-            member.writer = None;
-            member.signal(Signal::CONT);
+    pub async fn shutdown(mut self) {
+        for child in &mut self.processes {
+            child.writer = None;
+            child.signal(Signal::CONT);
         }
-        let all_ended = async {
-            while !self.members.iter_mut().all(BuyerProcess::has_ended) {
+        let all_exited = async {
+            while !self.processes.iter_mut().all(BuyerProcess::has_exited) {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let _ = timeout(FAREWELL, all_ended).await;
+        let _ = timeout(EXIT_TIMEOUT, all_exited).await;
     }
 }
 
@@ -110,22 +110,22 @@ impl BuyerProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        if !self.ended {
+        if !self.exited {
             let _ = kill_process(Pid::from_child(&self.process), signal);
         }
     }
 
     fn kill(&mut self) {
-        if !self.has_ended() {
+        if !self.has_exited() {
             let _ = self.process.kill();
             let _ = self.process.wait();
-            self.ended = true;
+            self.exited = true;
         }
     }
 
-    fn has_ended(&mut self) -> bool {
-        self.ended = self.ended || matches!(self.process.try_wait(), Ok(Some(_)) | Err(_));
-        self.ended
+    fn has_exited(&mut self) -> bool {
+        self.exited = self.exited || matches!(self.process.try_wait(), Ok(Some(_)) | Err(_));
+        self.exited
     }
 }
 
@@ -138,7 +138,7 @@ impl Drop for BuyerProcess {
 fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
     let (input, output) = (os::open_dev_null()?, os::open_dev_null()?);
-    child_process::start(HIDDEN, setup, |command| {
+    child_process::start(SUBCOMMAND, setup, |command| {
         // The buyers exit with this process, even if it is killed.
         os::before_exec(command, mask, || {});
         command.stdin(input).stdout(output);
@@ -146,15 +146,15 @@ fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
 }
 
 async fn read_messages(
-    number: usize,
-    reading: OwnedReadHalf,
+    index: usize,
+    reader: OwnedReadHalf,
     sender: UnboundedSender<(usize, Option<BuyerMessage>)>,
 ) {
-    let mut lines = BufReader::new(reading).lines();
+    let mut lines = BufReader::new(reader).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         if let Ok(message) = serde_json::from_str(&line) {
-            let _ = sender.send((number, Some(message)));
+            let _ = sender.send((index, Some(message)));
         }
     }
-    let _ = sender.send((number, None));
+    let _ = sender.send((index, None));
 }

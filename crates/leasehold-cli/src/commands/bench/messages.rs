@@ -1,6 +1,6 @@
 //! The messages between a buyer process and its parent: one line of JSON each.
 
-use super::shop::Proof;
+use super::shop::FencingProof;
 use crate::args::Protocol;
 use crate::output::exit::Code;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub struct BuyerHold {
     pub waited_ns: u64,
     pub entered_ns: u64,
     pub deadline_ns: u64,
-    pub proof: Option<Proof>,
+    pub proof: Option<FencingProof>,
 }
 
 /// A message to a process.

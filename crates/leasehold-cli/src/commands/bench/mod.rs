@@ -4,7 +4,6 @@ mod buyer;
 mod children;
 mod contended;
 mod faults;
-mod figures;
 mod hand_off;
 mod measure;
 mod messages;
@@ -14,6 +13,7 @@ mod protocols;
 mod report;
 mod sale;
 mod shop;
+mod stats;
 mod uncontended;
 mod verify;
 mod workers;
@@ -36,19 +36,20 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     if store.fallback().is_some() {
         return Err(Fault::usage("bench measures a single store: remove the fallback"));
     }
-    let ttl = args.ttl.unwrap_or(if args.verify { verify::TTL } else { measure::TTL });
+    let ttl =
+        args.ttl.unwrap_or(if args.verify { verify::DEFAULT_TTL } else { measure::DEFAULT_TTL });
     HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
     block_on(async {
         let signals = Signals::open().map_err(os_fault)?;
         let context = BenchContext { args: &args, store: &store, signals: &signals, ttl };
         let is_ok = if args.verify {
-            let found = verify::verify(context).await?;
-            print_as(args.json, &found, &found.text())?;
-            found.ok
+            let report = verify::verify(context).await?;
+            print_as(args.json, &report, &report.to_text())?;
+            report.ok
         } else {
-            let found = measure::measure(context).await?;
-            print_as(args.json, &found, &found.text())?;
-            found.is_ok()
+            let report = measure::measure(context).await?;
+            print_as(args.json, &report, &report.to_text())?;
+            report.is_ok()
         };
         Ok(if is_ok { exit::OK } else { exit::VIOLATED })
     })
@@ -65,17 +66,17 @@ struct BenchContext<'a> {
 }
 
 /// Runs the hidden subcommand of `bench`, if `argv` names it.
-pub fn hidden(words: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
-    (words.get(1)? == buyer::HIDDEN).then(|| buyer::main(&words[2..]))
+pub fn run_hidden(argv: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
+    (argv.get(1)? == buyer::SUBCOMMAND).then(|| buyer::main(&argv[2..]))
 }
 
 /// Returns a lock name that no other run uses.
-fn fresh_name(purpose: &str) -> String {
-    format!("leasehold-bench:{}{purpose}", random())
+fn unique_name(suffix: &str) -> String {
+    format!("leasehold-bench:{}{suffix}", random_hex())
 }
 
 /// Returns 64 random bits. The standard library seeds its hashers from the operating system.
-fn random() -> String {
+fn random_hex() -> String {
     format!("{:016x}", RandomState::new().build_hasher().finish())
 }
 

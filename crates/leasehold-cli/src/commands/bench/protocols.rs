@@ -1,6 +1,6 @@
 //! The locks that buyers use: Leasehold, and the textbook protocols for comparison.
 
-use super::shop::Proof;
+use super::shop::FencingProof;
 use crate::args::Protocol;
 use crate::os;
 use crate::output::exit;
@@ -15,9 +15,9 @@ use redis::{AsyncConnectionConfig, Cmd, ErrorKind, RedisError, ServerErrorKind, 
 use std::time::Duration;
 use tokio::time::sleep;
 
-const RETRY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One lock, with its connection to the store.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub enum BenchLock {
     /// A Leasehold mutex, and its client.
     Leasehold(Client, Mutex),
     /// A lock that follows a textbook protocol.
-    Textbook(Textbook),
+    Textbook(TextbookLock),
 }
 
 impl BenchLock {
@@ -58,10 +58,10 @@ impl BenchLock {
         };
         let mut connections = Vec::new();
         for url in urls {
-            connections.push(connect(&url).await.map_err(fault)?);
+            connections.push(connect(&url).await.map_err(to_fault)?);
         }
         let key = format!("leasehold:{name}");
-        Ok(BenchLock::Textbook(Textbook { connections, protocol, key, ttl }))
+        Ok(BenchLock::Textbook(TextbookLock { connections, protocol, key, ttl }))
     }
 
     /// Disconnects from the store.
@@ -91,7 +91,7 @@ pub enum BenchHold {
     /// The guard of a Leasehold mutex.
     Leasehold(Guard),
     /// A textbook lock, and the value that its key was set to.
-    Textbook(Textbook, String),
+    Textbook(TextbookLock, String),
 }
 
 impl BenchHold {
@@ -112,11 +112,12 @@ impl BenchHold {
     }
 
     /// Returns the fencing token and the claim id for the shop to check.
-    pub fn proof(&self) -> Option<Proof> {
+    pub fn proof(&self) -> Option<FencingProof> {
         match self {
-            BenchHold::Leasehold(guard) => {
-                Some(Proof { token: guard.token().as_u64(), claim: guard.claim().to_string() })
-            }
+            BenchHold::Leasehold(guard) => Some(FencingProof {
+                token: guard.token().as_u64(),
+                claim: guard.claim().to_string(),
+            }),
             BenchHold::Textbook(..) => None,
         }
     }
@@ -138,16 +139,16 @@ impl BenchHold {
 
 async fn connect(url: &str) -> Result<MultiplexedConnection, RedisError> {
     // The `redis` crate does not know Leasehold's URL options, such as the prefix.
-    let bare = url.split(['?', '#']).next().unwrap_or_default();
+    let base_url = url.split(['?', '#']).next().unwrap_or_default();
     let config = AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(PATIENCE))
-        .set_response_timeout(Some(PATIENCE));
-    redis::Client::open(bare)?.get_multiplexed_async_connection_with_config(&config).await
+        .set_connection_timeout(Some(REPLY_TIMEOUT))
+        .set_response_timeout(Some(REPLY_TIMEOUT));
+    redis::Client::open(base_url)?.get_multiplexed_async_connection_with_config(&config).await
 }
 
 /// A Redis lock that follows a textbook protocol.
 #[derive(Clone, Debug)]
-pub struct Textbook {
+pub struct TextbookLock {
     /// One connection, except for Redlock.
     connections: Vec<MultiplexedConnection>,
     protocol: Protocol,
@@ -155,25 +156,25 @@ pub struct Textbook {
     ttl: Duration,
 }
 
-impl Textbook {
+impl TextbookLock {
     async fn acquire(&self) -> Result<String, Fault> {
         loop {
-            let (value, begun) = (super::random(), os::now());
+            let (value, started) = (super::random_hex(), os::now());
             let mut votes = 0;
             for connection in &self.connections {
-                votes += usize::from(self.try_acquire(connection, &value).await.map_err(fault)?);
+                votes += usize::from(self.try_acquire(connection, &value).await.map_err(to_fault)?);
             }
             // As published: the holder has the TTL minus the time that the requests took.
-            if votes > self.connections.len() / 2 && os::now().since(begun) < self.ttl {
+            if votes > self.connections.len() / 2 && os::now().since(started) < self.ttl {
                 return Ok(value);
             }
             if votes > 0 {
                 self.release(&value).await?;
             }
             // Add jitter: clients that need a majority of servers must not poll in lockstep.
-            let spread = value.bytes().next().map_or(1, |digit| u32::from(digit % 16) + 1);
-            let factor = if self.protocol == Protocol::Redlock { spread } else { 1 };
-            sleep(RETRY * factor).await;
+            let jitter = value.bytes().next().map_or(1, |digit| u32::from(digit % 16) + 1);
+            let factor = if self.protocol == Protocol::Redlock { jitter } else { 1 };
+            sleep(POLL_INTERVAL * factor).await;
         }
     }
 
@@ -187,15 +188,15 @@ impl Textbook {
         if matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
             let mut set = cmd("SET");
             set.arg(&self.key).arg(value).arg("NX").arg("PX").arg(ttl_ms);
-            let answer: Option<String> = set.query_async(&mut connection).await?;
-            return Ok(answer.is_some());
+            let reply: Option<String> = set.query_async(&mut connection).await?;
+            return Ok(reply.is_some());
         }
-        let is_ours: bool =
+        let is_acquired: bool =
             cmd("SETNX").arg(&self.key).arg(value).query_async(&mut connection).await?;
-        if is_ours && self.protocol == Protocol::SetnxExpire {
+        if is_acquired && self.protocol == Protocol::SetnxExpire {
             let () = cmd("PEXPIRE").arg(&self.key).arg(ttl_ms).query_async(&mut connection).await?;
         }
-        Ok(is_ours)
+        Ok(is_acquired)
     }
 
     async fn release(&self, value: &str) -> Result<(), Fault> {
@@ -216,22 +217,22 @@ impl Textbook {
 
     async fn on_each_server(&self, command: &Cmd) -> Result<(), Fault> {
         for connection in &self.connections {
-            command.exec_async(&mut connection.clone()).await.map_err(fault)?;
+            command.exec_async(&mut connection.clone()).await.map_err(to_fault)?;
         }
         Ok(())
     }
 }
 
 /// Converts an error of the `redis` crate, omitting its text where that may contain a secret.
-fn fault(error: RedisError) -> Fault {
-    let refuses = |what| Fault::new(exit::PERMISSION, format!("the server rejected {what}"));
-    let unavailable = |why| Fault::new(exit::UNAVAILABLE, why);
+fn to_fault(error: RedisError) -> Fault {
+    let rejected = |subject| Fault::new(exit::PERMISSION, format!("the server rejected {subject}"));
+    let unavailable = |message| Fault::new(exit::UNAVAILABLE, message);
     match (error.kind(), error.code()) {
         (ErrorKind::InvalidClientConfig, _) => Fault::usage("invalid URL"),
-        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => refuses("a command for this user"),
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => rejected("a command for this user"),
         (ErrorKind::Io, _) => unavailable(format!("the server cannot be reached: {error}")),
         (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "WRONGPASS")) => {
-            refuses("this user or password")
+            rejected("this user or password")
         }
         (_, Some(code)) => unavailable(format!("the server replied with {code}")),
         (_, None) => unavailable("unexpected reply from the server".into()),

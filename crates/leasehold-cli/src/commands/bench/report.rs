@@ -1,7 +1,7 @@
 //! The reports of the benchmark, as text and as JSON.
 
-use super::figures::{Percentiles, humane};
 use super::shop::DoubleSale;
+use super::stats::{Percentiles, format_duration};
 use crate::args::Protocol;
 use crate::output::view::table;
 use leasehold::diagnose::text;
@@ -66,14 +66,13 @@ impl MeasureReport {
     }
 
     /// Formats the results as human-readable text.
-    pub fn text(&self) -> String {
-        let row = |what: &str, spread: &Percentiles| {
-            let figures =
-                [spread.p50, spread.p90, spread.p99, spread.p99_9, spread.max].map(humane);
-            let [p50, p90, p99, p99_9, max] = figures;
-            [what.into(), p50, p90, p99, p99_9, max]
+    pub fn to_text(&self) -> String {
+        let row = |label: &str, p: &Percentiles| {
+            let cells = [p.p50, p.p90, p.p99, p.p99_9, p.max].map(format_duration);
+            let [p50, p90, p99, p99_9, max] = cells;
+            [label.into(), p50, p90, p99, p99_9, max]
         };
-        let spreads = table(&[
+        let latencies = table(&[
             ["", "P50", "P90", "P99", "P99.9", "MAX"].map(String::from),
             row("acquire", &self.uncontended.acquire_us),
             row("release", &self.uncontended.release_us),
@@ -94,7 +93,7 @@ impl MeasureReport {
             "{}, {} tasks, {} clients, ttl {}\n\n\
              a lock for each task   {:.0} cycles/s\n\
              one lock for all       {:.0} hand-offs/s, fairness {:.3}\n\n\
-             {spreads}\n{verdict}\n",
+             {latencies}\n{verdict}\n",
             self.store,
             self.tasks,
             self.clients,
@@ -185,7 +184,7 @@ impl SaleReport {
         }
     }
 
-    fn figures(&self, stock: u64) -> Vec<(&'static str, String)> {
+    fn rows(&self, stock: u64) -> Vec<(&'static str, String)> {
         let count = |count: Option<u64>| count.map_or("-".into(), |count| count.to_string());
         vec![
             ("", self.mode.to_string()),
@@ -197,8 +196,8 @@ impl SaleReport {
             ("holders killed", self.killed.to_string()),
             ("holders paused", self.paused.to_string()),
             ("sales per second", format!("{:.1}", self.sales_per_s)),
-            ("wait p50", humane(self.wait_us.p50)),
-            ("wait p99", humane(self.wait_us.p99)),
+            ("wait p50", format_duration(self.wait_us.p50)),
+            ("wait p99", format_duration(self.wait_us.p99)),
             ("", self.verdict()),
         ]
     }
@@ -206,14 +205,14 @@ impl SaleReport {
 
 impl VerifyReport {
     /// Formats the results as human-readable text.
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let ttl = text::humane(Duration::from_millis(self.ttl_ms));
-        let mut others = self.runs.get(1).into_iter().flat_map(|run| run.figures(self.stock));
-        let row = |(what, first): (&str, String)| {
-            [what.into(), first, others.next().map(|(_, second)| second).unwrap_or_default()]
+        let mut second_run = self.runs.get(1).into_iter().flat_map(|run| run.rows(self.stock));
+        let row = |(label, first): (&str, String)| {
+            [label.into(), first, second_run.next().map(|(_, second)| second).unwrap_or_default()]
         };
-        let rows: Vec<_> = self.runs[0].figures(self.stock).into_iter().map(row).collect();
-        let more = match self.runs.get(1) {
+        let rows: Vec<_> = self.runs[0].rows(self.stock).into_iter().map(row).collect();
+        let note = match self.runs.get(1) {
             Some(run) if run.oversold > 0 => {
                 "\nWithout the token check, a holder that was paused between its last check of the lock and its sale\n\
                 sold an item that was already sold. No lock can prevent that: only checking the fencing token can.\n"
@@ -222,7 +221,7 @@ impl VerifyReport {
         };
         let VerifyReport { store, processes, buyers, .. } = self;
         format!(
-            "{store}, {processes} processes of {buyers} buyers, ttl {ttl}\n\n{}{more}",
+            "{store}, {processes} processes of {buyers} buyers, ttl {ttl}\n\n{}{note}",
             table(&rows)
         )
     }

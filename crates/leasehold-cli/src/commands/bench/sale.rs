@@ -2,11 +2,11 @@
 
 use super::children::BuyerProcesses;
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
-use super::figures::{Durations, rate};
 use super::messages::{BuyerHold, BuyerMessage, ShopReply};
-use super::overlap::{BelievedHold, audit};
+use super::overlap::{BelievedHold, check_holds};
 use super::report::{SaleMode, SaleReport};
 use super::shop::{Buyer, Shop};
+use super::stats::{Durations, per_second};
 use crate::args::{Protocol, SaleArgs};
 use crate::os;
 use crate::output::exit;
@@ -16,10 +16,10 @@ use leasehold::Instant;
 use std::collections::HashMap;
 use std::time::Duration;
 
-const STANDSTILL: Duration = Duration::from_secs(10);
+const MIN_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often timeouts are checked while no buyer sends a message.
-const LOOK: Duration = Duration::from_millis(20);
+const TICK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A sale in progress.
 #[derive(Debug)]
@@ -30,23 +30,23 @@ pub struct Sale {
     mode: SaleMode,
     stock: u64,
     ttl: Duration,
-    up: usize,
+    connected: usize,
     processes: usize,
-    inside: HashMap<Buyer, BuyerHold>,
-    beliefs: Vec<BelievedHold>,
+    holders: HashMap<Buyer, BuyerHold>,
+    past_holds: Vec<BelievedHold>,
     waits: Durations,
     killed: u32,
-    last_death: Option<Instant>,
+    last_kill: Option<Instant>,
     paused: u32,
-    opened: Option<Instant>,
+    opened_at: Option<Instant>,
     /// The time since the last sale, as of `checked_at`.
-    idle: Duration,
+    stalled_for: Duration,
     checked_at: Instant,
 }
 
 /// How a sale ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SaleEnd {
+pub enum SaleOutcome {
     /// The whole stock is sold.
     SoldOut,
     /// An item was sold twice.
@@ -65,16 +65,16 @@ impl Sale {
             mode,
             stock: args.stock,
             ttl,
-            up: 0,
+            connected: 0,
             processes: args.processes as usize,
-            inside: HashMap::new(),
-            beliefs: Vec::new(),
+            holders: HashMap::new(),
+            past_holds: Vec::new(),
             waits: Durations::default(),
             killed: 0,
-            last_death: None,
+            last_kill: None,
             paused: 0,
-            opened: None,
-            idle: Duration::ZERO,
+            opened_at: None,
+            stalled_for: Duration::ZERO,
             checked_at: os::now(),
         }
     }
@@ -85,69 +85,69 @@ impl Sale {
     }
 
     /// When a process was last killed.
-    pub fn last_death(&self) -> Option<Instant> {
-        self.last_death
+    pub fn last_kill(&self) -> Option<Instant> {
+        self.last_kill
     }
 
     /// Handles one message or one tick. Returns the outcome once the sale has ended. Cancel safe.
     ///
     /// # Errors
     /// The error that stopped a process.
-    pub async fn go_on(&mut self) -> Result<Option<SaleEnd>, Fault> {
+    pub async fn step(&mut self) -> Result<Option<SaleOutcome>, Fault> {
         tokio::select! {
-            (process, message) = self.children.next_message() => self.handle(process, message)?,
-            () = tokio::time::sleep(LOOK) => {}
+            (process, message) = self.children.next_message() => self.on_message(process, message)?,
+            () = tokio::time::sleep(TICK_INTERVAL) => {}
         }
         let now = os::now();
         // A longer gap is not the buyers' fault: this process was stopped, or the host slept.
-        self.idle += now.since(self.checked_at).min(LOOK * 5);
+        self.stalled_for += now.since(self.checked_at).min(TICK_INTERVAL * 5);
         self.checked_at = now;
-        self.end_pauses(now);
-        Ok(self.end())
+        self.resume_paused(now);
+        Ok(self.outcome())
     }
 
-    fn handle(&mut self, process: usize, message: Option<BuyerMessage>) -> Result<(), Fault> {
+    fn on_message(&mut self, process: usize, message: Option<BuyerMessage>) -> Result<(), Fault> {
         match message {
             // Ignore what a process sent before it was killed.
-            _ if self.children.is_gone(process) => {}
+            _ if self.children.is_dead(process) => {}
             None => {
                 let message = format!("buyer process {} exited unexpectedly", process + 1);
                 return Err(Fault::new(exit::LOST, message));
             }
             Some(BuyerMessage::Failed { code, message }) => return Err(Fault { code, message }),
-            Some(BuyerMessage::Up) => self.is_up(),
-            Some(BuyerMessage::Entered { buyer, hold }) => self.entered((process, buyer), hold),
-            Some(BuyerMessage::Ready { buyer }) => self.ready((process, buyer)),
-            Some(BuyerMessage::Sell { buyer, item }) => self.sell((process, buyer), item),
+            Some(BuyerMessage::Up) => self.on_connected(),
+            Some(BuyerMessage::Entered { buyer, hold }) => self.on_entered((process, buyer), hold),
+            Some(BuyerMessage::Ready { buyer }) => self.on_ready((process, buyer)),
+            Some(BuyerMessage::Sell { buyer, item }) => self.on_sell((process, buyer), item),
             Some(BuyerMessage::Left { buyer, until_ns }) => {
-                self.left((process, buyer), Instant::from_nanos(until_ns))
+                self.on_left((process, buyer), Instant::from_nanos(until_ns))
             }
         }
         Ok(())
     }
 
-    fn is_up(&mut self) {
-        self.up += 1;
-        if self.up == self.processes {
-            self.opened = Some(os::now());
-            self.idle = Duration::ZERO;
-            self.children.open();
+    fn on_connected(&mut self) {
+        self.connected += 1;
+        if self.connected == self.processes {
+            self.opened_at = Some(os::now());
+            self.stalled_for = Duration::ZERO;
+            self.children.open_shop();
         }
     }
 
-    fn entered(&mut self, buyer: Buyer, visit: BuyerHold) {
-        self.waits.record(Duration::from_nanos(visit.waited_ns));
-        let stock = self.shop.read(visit.proof.as_ref());
-        self.inside.insert(buyer, visit);
+    fn on_entered(&mut self, buyer: Buyer, hold: BuyerHold) {
+        self.waits.record(Duration::from_nanos(hold.waited_ns));
+        let stock = self.shop.read_stock(hold.proof.as_ref());
+        self.holders.insert(buyer, hold);
         self.children.reply(buyer, stock.map_or(ShopReply::TokenRefused, ShopReply::Stock));
     }
 
     /// Injects any fault that is due, between the buyer's last check of the lock and its sale.
-    fn ready(&mut self, buyer: Buyer) {
-        match self.plan.next(self.shop.sold) {
+    fn on_ready(&mut self, buyer: Buyer) {
+        match self.plan.next_fault(self.shop.sold) {
             Some(InjectedFault::Kill) => self.kill(buyer.0),
-            Some(InjectedFault::PausedProcess) => {
-                self.children.stop(buyer.0);
+            Some(InjectedFault::Pause) => {
+                self.children.pause(buyer.0);
                 self.paused += 1;
                 self.plan.pause(PausedProcess { buyer, since: os::now(), sold: self.shop.sold });
             }
@@ -159,89 +159,90 @@ impl Sale {
         self.children.kill(process);
         self.killed += 1;
         let now = os::now();
-        self.last_death = Some(now);
+        self.last_kill = Some(now);
         self.end_holds(now, |buyer| buyer.0 == process);
     }
 
-    fn end_holds(&mut self, now: Instant, is_over: impl Fn(&Buyer) -> bool) {
+    fn end_holds(&mut self, now: Instant, should_end: impl Fn(&Buyer) -> bool) {
         // A holder may have renewed since it entered, but it did not report the new deadline.
-        let over = self.inside.iter().filter(|(buyer, _)| is_over(buyer));
-        let deadlines: Vec<_> = over.map(|(buyer, visit)| (*buyer, visit.deadline_ns)).collect();
+        let ending = self.holders.iter().filter(|(buyer, _)| should_end(buyer));
+        let deadlines: Vec<_> = ending.map(|(buyer, hold)| (*buyer, hold.deadline_ns)).collect();
         for (buyer, deadline_ns) in deadlines {
-            self.left(buyer, Instant::from_nanos(deadline_ns).min(now));
+            self.on_left(buyer, Instant::from_nanos(deadline_ns).min(now));
         }
     }
 
-    fn sell(&mut self, buyer: Buyer, item: u64) {
-        let proof = self.inside.get(&buyer).and_then(|visit| visit.proof.clone());
-        let answer = match self.shop.sell(buyer, item, proof.as_ref()) {
+    fn on_sell(&mut self, buyer: Buyer, item: u64) {
+        let proof = self.holders.get(&buyer).and_then(|hold| hold.proof.clone());
+        let reply = match self.shop.sell(buyer, item, proof.as_ref()) {
             Ok(()) => {
-                self.idle = Duration::ZERO;
+                self.stalled_for = Duration::ZERO;
                 ShopReply::Sold
             }
             Err(_) => ShopReply::TokenRefused,
         };
-        self.children.reply(buyer, answer);
+        self.children.reply(buyer, reply);
     }
 
-    fn left(&mut self, buyer: Buyer, until: Instant) {
-        if let Some(visit) = self.inside.remove(&buyer) {
+    fn on_left(&mut self, buyer: Buyer, until: Instant) {
+        if let Some(hold) = self.holders.remove(&buyer) {
             let (from, token) =
-                (Instant::from_nanos(visit.entered_ns), visit.proof.map(|it| it.token));
-            self.beliefs.push(BelievedHold { from, until, token });
+                (Instant::from_nanos(hold.entered_ns), hold.proof.map(|it| it.token));
+            self.past_holds.push(BelievedHold { from, until, token });
         }
     }
 
-    fn end_pauses(&mut self, now: Instant) {
-        let at_most = self.standstill() / 2;
-        while let Some(buyer) = self.plan.next_to_go_on(now, self.shop.sold, at_most) {
-            self.children.go_on(buyer.0);
+    fn resume_paused(&mut self, now: Instant) {
+        let max_pause = self.stall_timeout() / 2;
+        while let Some(buyer) = self.plan.next_to_resume(now, self.shop.sold, max_pause) {
+            self.children.resume(buyer.0);
             self.children.reply(buyer, ShopReply::Go);
         }
     }
 
-    fn end(&self) -> Option<SaleEnd> {
+    fn outcome(&self) -> Option<SaleOutcome> {
         if self.shop.oversold > 0 {
-            return Some(SaleEnd::Oversold);
+            return Some(SaleOutcome::Oversold);
         }
         // A buyer that still holds the lock may sell an item that is not in stock.
-        if self.shop.left() == 0 && self.inside.is_empty() {
-            return Some(SaleEnd::SoldOut);
+        if self.shop.stock() == 0 && self.holders.is_empty() {
+            return Some(SaleOutcome::SoldOut);
         }
-        (self.idle > self.standstill()).then_some(SaleEnd::Stuck)
+        (self.stalled_for > self.stall_timeout()).then_some(SaleOutcome::Stuck)
     }
 
     /// Returns how long the sale may stall: a dead holder's lease must expire first, and then the
     /// queue entries of dead waiters.
-    fn standstill(&self) -> Duration {
-        STANDSTILL.max(self.ttl * 5)
+    fn stall_timeout(&self) -> Duration {
+        MIN_STALL_TIMEOUT.max(self.ttl * 5)
     }
 
     /// Shuts the processes down, and returns the results.
-    pub async fn close(mut self, end: SaleEnd) -> SaleReport {
+    pub async fn finish(mut self, outcome: SaleOutcome) -> SaleReport {
         let now = os::now();
-        let elapsed = now.since(self.opened.unwrap_or(now));
+        let elapsed = now.since(self.opened_at.unwrap_or(now));
         self.end_holds(now, |_| true);
-        self.children.see_out().await;
-        let door = audit(self.beliefs);
+        self.children.shutdown().await;
+        let check = check_holds(self.past_holds);
         let shop = self.shop;
-        let is_whole = end == SaleEnd::SoldOut && shop.sold == self.stock && shop.oversold == 0;
+        let is_exact =
+            outcome == SaleOutcome::SoldOut && shop.sold == self.stock && shop.oversold == 0;
         SaleReport {
-            ok: is_whole && door.overlaps == 0 && door.disorder == 0,
+            ok: is_exact && check.overlaps == 0 && check.out_of_order == 0,
             mode: self.mode,
             sold: shop.sold,
             oversold: shop.oversold,
             first_oversold: shop.first_oversold,
-            overlaps: door.overlaps,
+            overlaps: check.overlaps,
             tokens_out_of_order: (self.mode.protocol == Protocol::Leasehold)
-                .then_some(door.disorder),
+                .then_some(check.out_of_order),
             fenced: self.mode.token_check.then_some(shop.fenced),
             killed: self.killed,
             paused: self.paused,
-            stuck: end == SaleEnd::Stuck,
+            stuck: outcome == SaleOutcome::Stuck,
             elapsed_ms: millis(elapsed),
-            sales_per_s: rate(shop.sold, elapsed),
-            wait_us: self.waits.spread(),
+            sales_per_s: per_second(shop.sold, elapsed),
+            wait_us: self.waits.percentiles(),
         }
     }
 }

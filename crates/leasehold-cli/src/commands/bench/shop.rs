@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// A fencing token, and the id of the claim that it was granted to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proof {
+pub struct FencingProof {
     /// The fencing token.
     pub token: u64,
     /// The claim id.
@@ -18,8 +18,8 @@ pub type Buyer = (usize, u32);
 #[derive(Debug, Default)]
 pub struct Shop {
     stock: u64,
-    checks: bool,
-    greatest: Option<Proof>,
+    checks_tokens: bool,
+    newest: Option<FencingProof>,
     /// The first buyer of each item.
     ledger: Vec<Option<Buyer>>,
     /// The number of sales.
@@ -43,17 +43,17 @@ pub struct DoubleSale {
 
 /// The token is older than one that the shop has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TokenRefused;
+pub struct StaleToken;
 
 impl Shop {
     /// Creates a shop with `stock` items.
-    pub fn new(stock: u64, checks: bool) -> Shop {
+    pub fn new(stock: u64, checks_tokens: bool) -> Shop {
         let items = usize::try_from(stock).unwrap_or(0);
-        Shop { stock, checks, ledger: vec![None; items], ..Shop::default() }
+        Shop { stock, checks_tokens, ledger: vec![None; items], ..Shop::default() }
     }
 
     /// Returns the stock as last written, which a double sale can set back.
-    pub fn left(&self) -> u64 {
+    pub fn stock(&self) -> u64 {
         self.stock
     }
 
@@ -62,8 +62,8 @@ impl Shop {
     ///
     /// # Errors
     /// [`StaleToken`] if the shop checks tokens and has seen a newer one.
-    pub fn read(&mut self, proof: Option<&Proof>) -> Result<u64, TokenRefused> {
-        self.check(proof)?;
+    pub fn read_stock(&mut self, proof: Option<&FencingProof>) -> Result<u64, StaleToken> {
+        self.check_token(proof)?;
         Ok(self.stock)
     }
 
@@ -76,18 +76,18 @@ impl Shop {
         &mut self,
         buyer: Buyer,
         item: u64,
-        proof: Option<&Proof>,
-    ) -> Result<(), TokenRefused> {
-        self.check(proof)?;
-        let Some(place) =
-            item.checked_sub(1).and_then(|at| self.ledger.get_mut(usize::try_from(at).ok()?))
+        proof: Option<&FencingProof>,
+    ) -> Result<(), StaleToken> {
+        self.check_token(proof)?;
+        let Some(entry) =
+            item.checked_sub(1).and_then(|index| self.ledger.get_mut(usize::try_from(index).ok()?))
         else {
-            return Err(TokenRefused);
+            return Err(StaleToken);
         };
         self.stock = item - 1;
         self.sold += 1;
-        match place {
-            None => *place = Some(buyer),
+        match entry {
+            None => *entry = Some(buyer),
             Some(first) => {
                 self.oversold += 1;
                 let name = |(process, buyer): Buyer| format!("{}.{}", process + 1, buyer + 1);
@@ -98,16 +98,16 @@ impl Shop {
         Ok(())
     }
 
-    fn check(&mut self, proof: Option<&Proof>) -> Result<(), TokenRefused> {
-        let (true, Some(proof)) = (self.checks, proof) else { return Ok(()) };
+    fn check_token(&mut self, proof: Option<&FencingProof>) -> Result<(), StaleToken> {
+        let (true, Some(proof)) = (self.checks_tokens, proof) else { return Ok(()) };
         // An equal token of another claim means that the store lost its counter.
-        let is_good =
-            self.greatest.as_ref().is_none_or(|seen| proof.token > seen.token || proof == seen);
-        if !is_good {
+        let is_valid =
+            self.newest.as_ref().is_none_or(|last| proof.token > last.token || proof == last);
+        if !is_valid {
             self.fenced += 1;
-            return Err(TokenRefused);
+            return Err(StaleToken);
         }
-        self.greatest = Some(proof.clone());
+        self.newest = Some(proof.clone());
         Ok(())
     }
 }
@@ -116,48 +116,48 @@ impl Shop {
 mod tests {
     use super::*;
 
-    fn proof(token: u64) -> Option<Proof> {
-        Some(Proof { token, claim: format!("claim {token}") })
+    fn proof(token: u64) -> Option<FencingProof> {
+        Some(FencingProof { token, claim: format!("claim {token}") })
     }
 
     #[test]
-    fn a_sale_that_rests_on_an_old_read_sells_an_item_twice() {
+    fn sale_after_stale_read_sells_item_twice() {
         let mut shop = Shop::new(10, false);
-        let old = shop.read(None).unwrap();
-        let new = shop.read(None).unwrap();
+        let old = shop.read_stock(None).unwrap();
+        let new = shop.read_stock(None).unwrap();
         shop.sell((1, 4), new, None).unwrap();
         shop.sell((0, 0), old, None).unwrap();
-        assert_eq!((shop.sold, shop.oversold, shop.left()), (2, 1, 9));
+        assert_eq!((shop.sold, shop.oversold, shop.stock()), (2, 1, 9));
         let double = DoubleSale { item: 10, buyers: ["2.5".into(), "1.1".into()] };
         assert_eq!(shop.first_oversold, Some(double));
     }
 
     #[test]
-    fn a_shop_that_checks_refuses_the_older_token() {
+    fn token_check_rejects_older_token() {
         let mut shop = Shop::new(10, true);
         let (old, new) = (proof(3), proof(4));
-        let item = shop.read(old.as_ref()).unwrap();
-        assert_eq!(shop.read(new.as_ref()), Ok(item));
-        assert_eq!(shop.sell((0, 0), item, old.as_ref()), Err(TokenRefused));
+        let item = shop.read_stock(old.as_ref()).unwrap();
+        assert_eq!(shop.read_stock(new.as_ref()), Ok(item));
+        assert_eq!(shop.sell((0, 0), item, old.as_ref()), Err(StaleToken));
         assert_eq!(shop.sell((1, 0), item, new.as_ref()), Ok(()));
-        assert_eq!(shop.read(old.as_ref()), Err(TokenRefused));
+        assert_eq!(shop.read_stock(old.as_ref()), Err(StaleToken));
         assert_eq!((shop.sold, shop.oversold, shop.fenced), (1, 0, 2));
     }
 
     #[test]
-    fn an_equal_token_of_another_claim_is_refused() {
+    fn equal_token_of_another_claim_is_rejected() {
         let mut shop = Shop::new(10, true);
-        shop.read(proof(3).as_ref()).unwrap();
-        let twin = Some(Proof { token: 3, claim: "another".into() });
-        assert_eq!(shop.read(twin.as_ref()), Err(TokenRefused));
-        assert_eq!(shop.read(proof(3).as_ref()), Ok(10));
+        shop.read_stock(proof(3).as_ref()).unwrap();
+        let duplicate = Some(FencingProof { token: 3, claim: "another".into() });
+        assert_eq!(shop.read_stock(duplicate.as_ref()), Err(StaleToken));
+        assert_eq!(shop.read_stock(proof(3).as_ref()), Ok(10));
     }
 
     #[test]
-    fn there_is_nothing_below_the_last_item() {
+    fn item_outside_stock_is_rejected() {
         let mut shop = Shop::new(1, false);
-        assert_eq!(shop.sell((0, 0), 0, None), Err(TokenRefused));
-        assert_eq!(shop.sell((0, 0), 2, None), Err(TokenRefused));
-        assert_eq!((shop.sold, shop.left()), (0, 1));
+        assert_eq!(shop.sell((0, 0), 0, None), Err(StaleToken));
+        assert_eq!(shop.sell((0, 0), 2, None), Err(StaleToken));
+        assert_eq!((shop.sold, shop.stock()), (0, 1));
     }
 }

@@ -1,10 +1,10 @@
 //! Measures an uncontended cycle: every task has its own lock.
 
-use super::figures::{Durations, rate};
-use super::measure::{FaultCounts, all};
+use super::measure::{Anomalies, join_tasks};
 use super::report::Uncontended;
-use super::workers::{PhaseSignal, Worker, side_by_side};
-use super::{BenchContext, fresh_name};
+use super::stats::{Durations, per_second};
+use super::workers::{PhaseSignal, Worker, run_workers};
+use super::{BenchContext, unique_name};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Mutex, Released};
@@ -19,32 +19,33 @@ use tokio::task::JoinSet;
 /// A store error, or the signal that aborted the measurement.
 pub async fn measure(
     context: BenchContext<'_>,
-    faults: &Arc<FaultCounts>,
+    anomalies: &Arc<Anomalies>,
 ) -> Result<Uncontended, Fault> {
     let (tasks, clients, ttl) = (context.args.load.tasks, context.args.load.clients, context.ttl);
-    let (prefix, faults) = (fresh_name(":own:"), Arc::clone(faults));
+    let (prefix, anomalies) = (unique_name(":own:"), Arc::clone(anomalies));
     let work = async move |worker: Worker| {
-        let cycle = CycleTask { phase: worker.phase, greatest: 0, faults, tally: Rc::default() };
+        let cycle =
+            CycleTask { phase: worker.phase, last_token: 0, anomalies, times: Rc::default() };
         let mut running = JoinSet::new();
         for task in (0..tasks).filter(|task| task % clients == worker.number) {
             let lock = worker.client.mutex(format!("{prefix}{task}"))?.ttl(ttl);
-            running.spawn_local(cycle.clone().repeat(lock));
+            running.spawn_local(cycle.clone().run(lock));
         }
-        all(running).await?;
-        Ok(cycle.tally.take())
+        join_tasks(running).await?;
+        Ok(cycle.times.take())
     };
-    let (tallies, elapsed) = side_by_side(context, "a lock for each task", clients, work).await?;
+    let (results, elapsed) = run_workers(context, "a lock for each task", clients, work).await?;
     let mut total = CycleTimes::default();
-    for tally in &tallies {
-        total.acquire.add(&tally.acquire);
-        total.release.add(&tally.release);
+    for times in &results {
+        total.acquire.merge(&times.acquire);
+        total.release.merge(&times.release);
     }
     let cycles = total.release.count();
     Ok(Uncontended {
         cycles,
-        cycles_per_s: rate(cycles, elapsed),
-        acquire_us: total.acquire.spread(),
-        release_us: total.release.spread(),
+        cycles_per_s: per_second(cycles, elapsed),
+        acquire_us: total.acquire.percentiles(),
+        release_us: total.release.percentiles(),
     })
 }
 
@@ -58,34 +59,34 @@ struct CycleTimes {
 struct CycleTask {
     phase: PhaseSignal,
     /// Kept per task, because in some stores the tokens of different locks are not ordered.
-    greatest: u64,
-    faults: Arc<FaultCounts>,
-    tally: Rc<RefCell<CycleTimes>>,
+    last_token: u64,
+    anomalies: Arc<Anomalies>,
+    times: Rc<RefCell<CycleTimes>>,
 }
 
 impl CycleTask {
-    async fn repeat(mut self, lock: Mutex) -> Result<(), Fault> {
-        while !self.phase.is_over() {
-            let asked = os::now();
+    async fn run(mut self, lock: Mutex) -> Result<(), Fault> {
+        while !self.phase.is_finished() {
+            let requested_at = os::now();
             let guard = tokio::select! {
                 guard = lock.acquire() => guard?,
-                () = self.phase.long_over() => break,
+                () = self.phase.grace_expired() => break,
             };
-            let granted = os::now();
+            let granted_at = os::now();
             let token = guard.token().as_u64();
-            if token <= std::mem::replace(&mut self.greatest, token) {
-                self.faults.disorder();
+            if token <= std::mem::replace(&mut self.last_token, token) {
+                self.anomalies.add_out_of_order();
             }
-            let released_from = os::now();
-            let answer = guard.release().await;
-            let released = os::now();
-            if !matches!(answer, Ok(Released::Released)) {
-                self.faults.lost();
+            let release_start = os::now();
+            let result = guard.release().await;
+            let released_at = os::now();
+            if !matches!(result, Ok(Released::Released)) {
+                self.anomalies.add_lost();
                 continue;
             }
-            let mut tally = self.tally.borrow_mut();
-            tally.acquire.record(granted.since(asked));
-            tally.release.record(released.since(released_from));
+            let mut times = self.times.borrow_mut();
+            times.acquire.record(granted_at.since(requested_at));
+            times.release.record(released_at.since(release_start));
         }
         Ok(())
     }

@@ -2,11 +2,11 @@
 
 use super::children::BuyerProcesses;
 use super::messages::BuyerSetup;
-use super::progress::bar;
+use super::progress::progress_bar;
 use super::protocols::BenchLock;
 use super::report::{SaleMode, SaleReport, VerifyReport};
-use super::sale::{Sale, SaleEnd};
-use super::{BenchContext, fresh_name, interrupted};
+use super::sale::{Sale, SaleOutcome};
+use super::{BenchContext, interrupted, unique_name};
 use crate::args::{Protocol, SaleArgs};
 use crate::os;
 use crate::output::fault::{Fault, os_fault};
@@ -18,17 +18,17 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Short, because buyers wait this long for the lock of a killed holder.
-pub const TTL: Duration = Duration::from_secs(1);
+pub const DEFAULT_TTL: Duration = Duration::from_secs(1);
 
 /// Runs the sale. With Leasehold, runs it once more without the token check.
 pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
     let BenchContext { args, store, ttl, .. } = context;
-    check(&args.sale, store)?;
+    check_args(&args.sale, store)?;
     let protocol = args.sale.protocol;
-    let is_ours = protocol == Protocol::Leasehold;
-    let mut runs = vec![run(context, SaleMode { protocol, token_check: is_ours }).await?];
-    if is_ours {
-        runs.push(run(context, SaleMode { protocol, token_check: false }).await?);
+    let is_leasehold = protocol == Protocol::Leasehold;
+    let mut runs = vec![run_sale(context, SaleMode { protocol, token_check: is_leasehold }).await?];
+    if is_leasehold {
+        runs.push(run_sale(context, SaleMode { protocol, token_check: false }).await?);
     }
     Ok(VerifyReport {
         store: format!("{store:?}"),
@@ -42,18 +42,18 @@ pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
     })
 }
 
-fn check(sale: &SaleArgs, store: &Store) -> Result<(), Fault> {
+fn check_args(args: &SaleArgs, store: &Store) -> Result<(), Fault> {
     if store.scheme() == Some(Scheme::Memory) {
         return Err(Fault::usage(
             "--verify needs a store that processes can share, and memory: lives in one process",
         ));
     }
-    let faults = sale.kill.saturating_add(sale.pause);
-    if faults >= sale.processes {
+    let faults = args.kill.saturating_add(args.pause);
+    if faults >= args.processes {
         let message = format!(
             "--kill {} and --pause {} need at least {} --processes, so that one is left to sell",
-            sale.kill,
-            sale.pause,
+            args.kill,
+            args.pause,
             faults.saturating_add(1)
         );
         return Err(Fault::usage(message));
@@ -61,79 +61,79 @@ fn check(sale: &SaleArgs, store: &Store) -> Result<(), Fault> {
     Ok(())
 }
 
-async fn run(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleReport, Fault> {
-    let name = fresh_name("");
+async fn run_sale(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleReport, Fault> {
+    let name = unique_name("");
     // Detect an unreachable store before any process is started.
     let lock = BenchLock::open(context.store, mode.protocol, &name, context.ttl).await?;
-    let (answer, last_death) = sell(context, mode, &name).await;
-    let answer = match (answer, &lock) {
+    let (result, last_kill) = drive_sale(context, mode, &name).await;
+    let result = match (result, &lock) {
         // If the store is down, report that instead of blaming the lock for the stall.
-        (Ok(run), BenchLock::Leasehold(client, _)) if run.stuck => {
-            client.inspect(&name).await.map(|_| run).map_err(Fault::from)
+        (Ok(report), BenchLock::Leasehold(client, _)) if report.stuck => {
+            client.inspect(&name).await.map(|_| report).map_err(Fault::from)
         }
-        (answer, _) => answer,
+        (result, _) => result,
     };
     tokio::select! {
-        () = tidy_up(&lock, context.ttl, last_death) => {}
+        () = clean_up(&lock, context.ttl, last_kill) => {}
         signal = context.signals.next_terminating() => return Err(interrupted(signal)),
     }
     lock.close().await;
-    answer
+    result
 }
 
-async fn sell(
+async fn drive_sale(
     BenchContext { args, store, signals, ttl }: BenchContext<'_>,
     mode: SaleMode,
     name: &str,
 ) -> (Result<SaleReport, Fault>, Option<Instant>) {
-    let sale = &args.sale;
+    let sale_args = &args.sale;
     let setup = BuyerSetup {
         url: store.url().into(),
         protocol: mode.protocol,
         name: name.into(),
         ttl_ms: millis(ttl),
-        buyers: sale.buyers,
+        buyers: sale_args.buyers,
     };
-    let children = match BuyerProcesses::start(sale.processes, &setup) {
+    let children = match BuyerProcesses::start(sale_args.processes, &setup) {
         Ok(children) => children,
         Err(error) => return (Err(os_fault(error)), None),
     };
-    let mut sold = Sale::new(children, sale, mode, ttl);
-    let bar = bar(args, sale.stock, &mode.to_string());
-    let answer = loop {
+    let mut sale = Sale::new(children, sale_args, mode, ttl);
+    let bar = progress_bar(args, sale_args.stock, &mode.to_string());
+    let result = loop {
         tokio::select! {
-            step = sold.go_on() => match step {
-                Ok(Some(end)) => break Ok(end),
-                Ok(None) => bar.set_position(sold.sold()),
+            step = sale.step() => match step {
+                Ok(Some(outcome)) => break Ok(outcome),
+                Ok(None) => bar.set_position(sale.sold()),
                 Err(fault) => break Err(fault),
             },
             signal = signals.next_terminating() => break Err(interrupted(signal)),
         }
     };
     bar.finish_and_clear();
-    let last_death = sold.last_death();
-    let run = sold.close(*answer.as_ref().unwrap_or(&SaleEnd::Stuck)).await;
-    (answer.map(|_| run), last_death)
+    let last_kill = sale.last_kill();
+    let report = sale.finish(*result.as_ref().unwrap_or(&SaleOutcome::Stuck)).await;
+    (result.map(|_| report), last_kill)
 }
 
 /// Waits until the claims of killed buyers have expired, and removes the remaining data.
-async fn tidy_up(lock: &BenchLock, ttl: Duration, last_death: Option<Instant>) {
-    let at_most = ttl * 3 + Duration::from_secs(5);
+async fn clean_up(lock: &BenchLock, ttl: Duration, last_kill: Option<Instant>) {
+    let limit = ttl * 3 + Duration::from_secs(5);
     match lock {
         BenchLock::Leasehold(client, lock) => {
-            if let Some(death) = last_death {
+            if let Some(kill) = last_kill {
                 // A store may remember a dead client for this long.
-                sleep((death + ttl * 4 / 3 + Duration::from_millis(1_200)).since(os::now())).await;
+                sleep((kill + ttl * 4 / 3 + Duration::from_millis(1_200)).since(os::now())).await;
             }
-            let _ = timeout(at_most, hold_once_more(client, lock)).await;
+            let _ = timeout(limit, purge_dead_clients(client, lock)).await;
         }
-        BenchLock::Textbook(lock) => drop(timeout(at_most, lock.delete()).await),
+        BenchLock::Textbook(lock) => drop(timeout(limit, lock.delete()).await),
     }
 }
 
 /// Holds the lock once more, until other clients can see this holder's client info. When a store
 /// writes that entry, it drops the entries of dead clients.
-async fn hold_once_more(client: &Client, lock: &Mutex) -> Result<(), leasehold::Error> {
+async fn purge_dead_clients(client: &Client, lock: &Mutex) -> Result<(), leasehold::Error> {
     let guard = lock.acquire().await?;
     while client.inspect(lock.resource()).await?.holders.iter().all(|it| it.about.is_none()) {
         sleep(Duration::from_millis(5)).await;

@@ -10,6 +10,6 @@ pub fn bench(_: Bench) -> Result<Code, Fault> {
 }
 
 /// Returns `None`: `bench` has no hidden subcommand on Windows.
-pub fn hidden(_: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
+pub fn run_hidden(_: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
     None
 }

@@ -1,11 +1,11 @@
 //! The first request of a connection, which selects the protocol version and the store.
 
-use crate::commands::agent::answers::Greeting;
-use crate::commands::agent::clients::StoreClients;
+use crate::commands::agent::clients::ClientPool;
 use crate::commands::agent::instance;
 use crate::commands::agent::lines::{Outbox, RequestReader};
 use crate::commands::agent::link::StoreLink;
-use crate::commands::agent::requests::{AgentRequest, Hello, VERSION};
+use crate::commands::agent::requests::{AgentRequest, HelloRequest, VERSION};
+use crate::commands::agent::responses::HelloResponse;
 use leasehold::{Error, ErrorKind};
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,53 +13,53 @@ use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
 /// Since version 2, how long `hello` waits for the store so that it can report an invalid URL.
-const FIRST_LOOK: Duration = Duration::from_millis(100);
+const URL_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Handles the first request. Returns the protocol version and the link to the client's store.
-pub async fn begin(
-    clients: &Rc<StoreClients>,
+pub async fn handshake(
+    clients: &Rc<ClientPool>,
     input: &mut RequestReader<impl AsyncRead + Unpin>,
     outbox: &Outbox,
     pid: Option<i32>,
 ) -> Option<(u64, Rc<StoreLink>)> {
-    let (id, request) = input.next(1).await?.map_err(|wrong| outbox.refuse(wrong)).ok()?;
+    let (id, request) = input.next(1).await?.map_err(|error| outbox.reject(error)).ok()?;
     let AgentRequest::Hello(hello) = request else {
         outbox.fail(id, Error::config("the first request must be hello"));
         return None;
     };
-    let store = connect(clients, &hello, pid).await.map_err(|error| outbox.fail(id, error)).ok()?;
+    let link = connect(clients, &hello, pid).await.map_err(|error| outbox.fail(id, error)).ok()?;
     let version = hello.version.min(VERSION);
-    let greeting = Greeting {
+    let response = HelloResponse {
         version,
         agent: env!("CARGO_PKG_VERSION"),
         pid: (version > 1).then(std::process::id),
-        default_store: version > 1 && clients.is_default(&hello),
-        instance: instance::own().filter(|_| version > 1),
-        detach: version > 1 && !store.key().store.has_fallback(),
+        default_store: version > 1 && clients.uses_default_store(&hello),
+        instance: instance::id().filter(|_| version > 1),
+        detach: version > 1 && !link.key().store.has_fallback(),
     };
-    outbox.answer(id, greeting);
-    Some((version, store))
+    outbox.respond(id, response);
+    Some((version, link))
 }
 
 async fn connect(
-    clients: &Rc<StoreClients>,
-    hello: &Hello,
+    clients: &Rc<ClientPool>,
+    hello: &HelloRequest,
     pid: Option<i32>,
 ) -> Result<Rc<StoreLink>, Error> {
     if hello.version == 0 {
         return Err(Error::unsupported("hello must name a version of the messages, from 1 on"));
     }
-    let store = clients.join(clients.key(hello, pid)?);
+    let link = clients.check_out(clients.key(hello, pid)?);
     let error = if hello.credentials.is_some() {
         // The credentials follow in a later request.
         None
     } else if hello.version == 1 {
-        store.attempt().await.err()
+        link.try_connect().await.err()
     } else {
-        let error = timeout(FIRST_LOOK, store.attempt()).await.ok().and_then(Result::err);
+        let error = timeout(URL_CHECK_TIMEOUT, link.try_connect()).await.ok().and_then(Result::err);
         error.filter(|error| error.kind() != ErrorKind::Unavailable)
     };
-    let Some(error) = error else { return Ok(store) };
-    clients.leave(store.key());
+    let Some(error) = error else { return Ok(link) };
+    clients.check_in(link.key());
     Err(error)
 }

@@ -4,17 +4,17 @@ mod handover;
 mod hello;
 mod supervisor;
 
-use super::answers::{
-    AsText, BusyAnswer, ChangeNotice, CredentialsAnswer, GrantAnswer, LossNotice, OtherCapacity,
-    ResumedLock, StoreAnswer, TimeLeft,
-};
 use super::claims::{SessionClaim, SessionClaims};
-use super::clients::StoreClients;
-use super::hold::{AgentHold, LossReason, ReleaseResult, abandon_all};
+use super::clients::ClientPool;
+use super::hold::{AgentHold, HoldLoss, ReleaseResult, abandon_all};
 use super::lines::{Outbox, RequestReader};
-use super::link::{Connected, StoreLink};
+use super::link::{ConnectedClient, StoreLink};
 use super::requests::{
-    AcquireOrder, AgentRequest, CheckOrder, CredentialsOrder, OfHold, OfName, ResizeOrder,
+    AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
+};
+use super::responses::{
+    AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
+    LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
 use crate::os::now;
 use crate::os::peer::ClientConnection;
@@ -36,15 +36,15 @@ use tokio::task::{AbortHandle, JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 /// After connecting, a wait keeps at least this much time, so that its first request can complete.
-const LAST_CHANCE: Duration = Duration::from_millis(250);
+const MIN_WAIT_TIMEOUT: Duration = Duration::from_millis(250);
 
-const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of one connection.
 pub struct Session {
     version: u64,
     /// Shared with the other sessions of the same process.
-    store: Rc<StoreLink>,
+    link: Rc<StoreLink>,
     claims: RefCell<SessionClaims>,
     /// Oldest first.
     recent_detaches: RefCell<VecDeque<handover::RecentDetach>>,
@@ -55,43 +55,43 @@ pub struct Session {
     wakes_at: Cell<Instant>,
     wake: Notify,
     /// The task that publishes the latest notices.
-    poster: Cell<Option<JoinHandle<()>>>,
+    notice_task: Cell<Option<JoinHandle<()>>>,
     /// The task of the pending `credentials` request. A later request replaces it.
-    supplier: Cell<Option<AbortHandle>>,
+    refresh_task: Cell<Option<AbortHandle>>,
 }
 
 /// What a session needs from its agent.
 pub struct SessionContext<'a> {
     /// The pool of library clients.
-    pub clients: &'a Rc<StoreClients>,
+    pub clients: &'a Rc<ClientPool>,
     /// True once the agent is shutting down.
-    pub closes: watch::Receiver<bool>,
+    pub closing: watch::Receiver<bool>,
 }
 
 impl Session {
     /// Serves one connection until the client closes it.
     pub async fn serve(
-        SessionContext { clients, closes }: SessionContext<'_>,
+        SessionContext { clients, closing }: SessionContext<'_>,
         client: ClientConnection<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     ) {
         let ClientConnection { input, output, process: peer, .. } = client;
         let (outbox, write) = Outbox::new(output);
         let work = async move {
             let mut input = RequestReader::new(input);
-            if let Some((version, store)) =
-                hello::begin(clients, &mut input, &outbox, peer.pid).await
+            if let Some((version, link)) =
+                hello::handshake(clients, &mut input, &outbox, peer.pid).await
             {
                 let (sender, losses) = unbounded_channel();
-                let session = Rc::new(Session::new(version, store, outbox, sender));
-                let supervisor = Rc::clone(&session).supervise(closes, peer, losses);
+                let session = Rc::new(Session::new(version, link, outbox, sender));
+                let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
                 let mut supervisor = spawn_local(supervisor);
                 tokio::select! {
-                    () = session.read(&mut input) => supervisor.abort(),
+                    () = session.read_requests(&mut input) => supervisor.abort(),
                     _ = &mut supervisor => {}
                 }
-                session.supplier.take().inspect(AbortHandle::abort);
-                session.end().await;
-                clients.leave(session.store.key());
+                session.refresh_task.take().inspect(AbortHandle::abort);
+                session.close().await;
+                clients.check_in(session.link.key());
             }
         };
         tokio::join!(work, write);
@@ -99,220 +99,222 @@ impl Session {
 
     fn new(
         version: u64,
-        store: Rc<StoreLink>,
+        link: Rc<StoreLink>,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LostWhy)>,
     ) -> Session {
         Session {
             version,
-            store,
+            link,
             claims: RefCell::default(),
             recent_detaches: RefCell::default(),
             outbox,
             losses,
             wakes_at: Cell::new(Instant::FAR),
             wake: Notify::new(),
-            poster: Cell::new(None),
-            supplier: Cell::new(None),
+            notice_task: Cell::new(None),
+            refresh_task: Cell::new(None),
         }
     }
 
-    async fn read(self: &Rc<Session>, input: &mut RequestReader<impl AsyncRead + Unpin>) {
+    async fn read_requests(self: &Rc<Session>, input: &mut RequestReader<impl AsyncRead + Unpin>) {
         while let Some(request) = input.next(self.version).await {
             match request {
-                Ok((id, request)) => self.perform(id, request, now()),
-                Err(unreadable) => self.outbox.refuse(unreadable),
+                Ok((id, request)) => self.handle_request(id, request, now()),
+                Err(error) => self.outbox.reject(error),
             }
             // Backpressure for a client that does not read its responses. It keeps its locks.
-            self.outbox.room().await;
+            self.outbox.writable().await;
         }
     }
 
-    fn perform(self: &Rc<Session>, id: u64, request: AgentRequest, read_at: Instant) {
-        let begins = matches!(
+    fn handle_request(self: &Rc<Session>, id: u64, request: AgentRequest, read_at: Instant) {
+        let starts_claim = matches!(
             request,
             AgentRequest::Acquire(_) | AgentRequest::Resume(_) | AgentRequest::Watch(_)
         );
-        if begins && self.claims.borrow().contains(id) {
+        if starts_claim && self.claims.borrow().contains(id) {
             return self.outbox.fail(id, Error::config("this id names another lock"));
         }
         match request {
             AgentRequest::Hello(_) => self.outbox.fail(id, Error::config("hello was said before")),
-            AgentRequest::Acquire(order) => self.acquire(id, order, read_at),
-            AgentRequest::Check(order) => self.check(id, &order, read_at),
-            AgentRequest::Downgrade(OfHold { hold }) => self.downgrade(id, hold, read_at),
-            AgentRequest::Release(OfHold { hold }) => self.release(id, hold, read_at),
-            AgentRequest::Detach(order) => self.detach(id, &order, read_at),
-            AgentRequest::Resume(order) => self.resume(id, &order.ticket, read_at),
-            AgentRequest::Free(order) => self.call(id, async move |client| {
-                Ok(StoreAnswer::Freed(handover::free(client, &order).await?))
+            AgentRequest::Acquire(req) => self.acquire(id, req, read_at),
+            AgentRequest::Check(req) => self.check(id, &req, read_at),
+            AgentRequest::Downgrade(HoldRef { hold }) => self.downgrade(id, hold, read_at),
+            AgentRequest::Release(HoldRef { hold }) => self.release(id, hold, read_at),
+            AgentRequest::Detach(req) => self.detach(id, &req, read_at),
+            AgentRequest::Resume(req) => self.resume(id, &req.ticket, read_at),
+            AgentRequest::Free(req) => self.spawn_call(id, async move |client| {
+                Ok(StoreResponse::Freed(handover::free(client, &req).await?))
             }),
-            AgentRequest::Credentials(order) => self.supply(id, *order),
-            AgentRequest::List => self.call(id, async |client| {
-                Ok(StoreAnswer::Locks(client.list().await?.iter().map(LockView::from).collect()))
+            AgentRequest::Credentials(req) => self.supply_credentials(id, *req),
+            AgentRequest::List => self.spawn_call(id, async |client| {
+                Ok(StoreResponse::Locks(client.list().await?.iter().map(LockView::from).collect()))
             }),
-            AgentRequest::Inspect(OfName { name }) => self.call(id, async |client| {
-                Ok(StoreAnswer::Lock(LockView::from(&client.inspect(name).await?)))
+            AgentRequest::Inspect(LockRef { name }) => self.spawn_call(id, async |client| {
+                Ok(StoreResponse::Lock(LockView::from(&client.inspect(name).await?)))
             }),
-            AgentRequest::Revoke(OfName { name }) => self.call(id, async move |client| {
-                Ok(StoreAnswer::Revoked(revoke_holds(client, &name, false).await?))
+            AgentRequest::Revoke(LockRef { name }) => self.spawn_call(id, async move |client| {
+                Ok(StoreResponse::Revoked(revoke_holds(client, &name, false).await?))
             }),
-            AgentRequest::Resize(ResizeOrder { name, permits }) => {
-                self.call(id, async move |client| {
-                    Ok(StoreAnswer::Before(client.resize(name, permits).await?))
+            AgentRequest::Resize(ResizeRequest { name, permits }) => {
+                self.spawn_call(id, async move |client| {
+                    Ok(StoreResponse::Before(client.resize(name, permits).await?))
                 });
             }
-            AgentRequest::Watch(OfName { name }) => {
+            AgentRequest::Watch(LockRef { name }) => {
                 let task = spawn_local(Rc::clone(self).watch(id, name));
-                self.claims.borrow_mut().insert(id, SessionClaim::Watches(task.abort_handle()));
+                self.claims.borrow_mut().insert(id, SessionClaim::Watching(task.abort_handle()));
             }
         }
     }
 
     /// Stores a client's credentials. With `wait`, responds only once fresh ones are needed.
-    fn supply(self: &Rc<Session>, id: u64, order: CredentialsOrder) {
-        let waits = order.wait;
-        let wanted = self.store.credentials().and_then(|supplied| {
-            let (credentials, wanted) =
-                (order.credentials(&self.store.key().store)?, supplied.wanted());
+    fn supply_credentials(self: &Rc<Session>, id: u64, req: CredentialsRequest) {
+        let should_wait = req.wait;
+        let result = self.link.credentials().and_then(|supplied| {
+            let (credentials, refresh) =
+                (req.into_credentials(&self.link.key().store)?, supplied.subscribe());
             supplied.supply(credentials);
-            Ok(wanted)
+            Ok(refresh)
         });
-        match wanted {
-            Ok(mut wanted) if waits => {
+        match result {
+            Ok(mut refresh) if should_wait => {
                 let session = Rc::downgrade(self);
                 let task = spawn_local(async move {
-                    if let (Ok(()), Some(session)) = (wanted.changed().await, session.upgrade()) {
-                        session.outbox.answer(id, CredentialsAnswer { wanted: true });
+                    if let (Ok(()), Some(session)) = (refresh.changed().await, session.upgrade()) {
+                        session.outbox.respond(id, CredentialsResponse { wanted: true });
                     }
                 });
-                self.supplier.replace(Some(task.abort_handle())).inspect(AbortHandle::abort);
+                self.refresh_task.replace(Some(task.abort_handle())).inspect(AbortHandle::abort);
             }
-            Ok(_) => self.outbox.answer(id, CredentialsAnswer { wanted: false }),
+            Ok(_) => self.outbox.respond(id, CredentialsResponse { wanted: false }),
             Err(error) => self.outbox.fail(id, error),
         }
     }
 
-    fn acquire(self: &Rc<Session>, id: u64, order: Box<AcquireOrder>, read_at: Instant) {
-        if let Err(error) = order.check(self.version) {
+    fn acquire(self: &Rc<Session>, id: u64, req: Box<AcquireRequest>, read_at: Instant) {
+        if let Err(error) = req.validate(self.version) {
             return self.outbox.fail(id, error);
         }
         let session = Rc::clone(self);
         let task = spawn_local(async move {
-            let granted = session.wait_for_grant(&order, read_at).await;
+            let result = session.wait_for_grant(&req, read_at).await;
             // No await follows, so a `release` finds either the wait or the hold.
-            match granted {
+            match result {
                 Ok(Some(guards)) => {
-                    return session.hold(id, AgentHold::new(guards, order), read_at);
+                    return session.on_granted(id, AgentHold::new(guards, req), read_at);
                 }
-                Ok(None) => session.outbox.answer(id, BusyAnswer::new(session.capacities())),
+                Ok(None) => {
+                    session.outbox.respond(id, BusyResponse::new(session.take_mismatches()))
+                }
                 Err(error) => session.outbox.fail(id, error),
             }
             session.claims.borrow_mut().remove(id);
         });
-        self.claims.borrow_mut().insert(id, SessionClaim::Waits(task.abort_handle()));
-        self.wake_if_late();
+        self.claims.borrow_mut().insert(id, SessionClaim::Waiting(task.abort_handle()));
+        self.reschedule();
     }
 
     /// Waits for the store and then for the locks, both within `wait_ms`.
     async fn wait_for_grant(
         &self,
-        order: &AcquireOrder,
+        req: &AcquireRequest,
         read_at: Instant,
     ) -> Result<Option<GuardSet>, Error> {
-        let mut wait = order.wait_ms.map_or(Duration::MAX, Duration::from_millis);
-        let Connected { client, .. } = match self.store.connected() {
+        let mut wait = req.wait_ms.map_or(Duration::MAX, Duration::from_millis);
+        let ConnectedClient { client, .. } = match self.link.connected() {
             Some(connected) => connected,
             None => {
-                let connected = Box::pin(self.store.wait(wait)).await?;
-                wait = wait.saturating_sub(now().since(read_at)).max(wait.min(LAST_CHANCE));
+                let connected = Box::pin(self.link.connect(wait)).await?;
+                wait = wait.saturating_sub(now().since(read_at)).max(wait.min(MIN_WAIT_TIMEOUT));
                 connected
             }
         };
-        let locks = order.locks(client)?;
-        if order.wait_ms.is_none() {
+        let locks = req.locks(client)?;
+        if req.wait_ms.is_none() {
             return locks.acquire().await.map(Some);
         }
         locks.acquire_timeout(wait).await
     }
 
-    fn capacities(&self) -> Vec<OtherCapacity> {
-        self.store.connected().map(|store| store.capacities.take()).unwrap_or_default()
+    fn take_mismatches(&self) -> Vec<CapacityMismatch> {
+        self.link.connected().map(|c| c.mismatches.drain()).unwrap_or_default()
     }
 
     /// Registers a new hold, and sends the grant to the client.
-    fn hold(&self, id: u64, new_hold: AgentHold, read_at: Instant) {
+    fn on_granted(&self, id: u64, new_hold: AgentHold, read_at: Instant) {
         let mut hold = Box::new(new_hold);
-        let for_ms = millis(hold.tell(read_at));
-        let (guards, order) = (hold.guards(), hold.order());
+        let for_ms = millis(hold.report_lease(read_at));
+        let (guards, req) = (hold.guards(), hold.request());
         for guard in guards {
             let losses = self.losses.clone();
-            guard.on_lost(move |why| losses.send((id, why)).unwrap_or_default());
+            guard.on_lost(move |reason| losses.send((id, reason)).unwrap_or_default());
         }
-        let named = order.names.first();
-        let first =
-            guards.iter().find(|guard| named.is_some_and(|it| it == guard.resource().as_str()));
+        let first_name = req.names.first();
+        let first = guards
+            .iter()
+            .find(|guard| first_name.is_some_and(|it| it == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
-        let of_set = || guards.iter().filter(|_| named.is_some());
-        let answer = GrantAnswer {
-            token: AsText(first.token()),
-            claim: AsText(first.claim()),
+        let set_guards = || guards.iter().filter(|_| first_name.is_some());
+        let response = GrantResponse {
+            token: AsString(first.token()),
+            claim: AsString(first.claim()),
             for_ms,
-            tokens: of_set().map(|it| (it.resource().as_str(), AsText(it.token()))).collect(),
-            claims: of_set().map(|it| (it.resource().as_str(), AsText(it.claim()))).collect(),
-            resumed: order.is_resumed.then(|| ResumedLock::from(order)),
-            capacities: self.capacities(),
-            warnings: self.store.connected().map(|it| it.warnings(guards)).unwrap_or_default(),
+            tokens: set_guards().map(|it| (it.resource().as_str(), AsString(it.token()))).collect(),
+            claims: set_guards().map(|it| (it.resource().as_str(), AsString(it.claim()))).collect(),
+            resumed: req.is_resumed.then(|| ResumedLock::from(req)),
+            capacities: self.take_mismatches(),
+            warnings: self.link.connected().map(|it| it.take_warnings(guards)).unwrap_or_default(),
         };
-        self.outbox.answer(id, answer);
-        self.claims.borrow_mut().insert(id, SessionClaim::Holds(hold));
-        self.wake_if_late();
+        self.outbox.respond(id, response);
+        self.claims.borrow_mut().insert(id, SessionClaim::Holding(hold));
+        self.reschedule();
     }
 
-    fn check(&self, id: u64, order: &CheckOrder, read_at: Instant) {
-        let left = self.claims.borrow_mut().with_hold(order.hold, |hold| {
-            if let Some(span) = order.min_hold_ms {
-                hold.set_min_hold(Duration::from_millis(span))?;
+    fn check(&self, id: u64, req: &CheckRequest, read_at: Instant) {
+        let remaining = self.claims.borrow_mut().with_hold(req.hold, |hold| {
+            if let Some(ms) = req.min_hold_ms {
+                hold.set_min_hold(Duration::from_millis(ms))?;
             }
-            if let Some(span) = order.max_hold_ms {
-                hold.set_max_hold(Duration::from_millis(span));
+            if let Some(ms) = req.max_hold_ms {
+                hold.set_max_hold(Duration::from_millis(ms));
             }
-            Ok(self.time_left(order.hold, hold, read_at))
+            Ok(self.time_left(req.hold, hold, read_at))
         });
-        match left.unwrap_or(Ok(Duration::ZERO)) {
-            Ok(left) => self.outbox.answer(id, TimeLeft::from(left)),
+        match remaining.unwrap_or(Ok(Duration::ZERO)) {
+            Ok(remaining) => self.outbox.respond(id, LeaseResponse::from(remaining)),
             Err(error) => self.outbox.fail(id, error),
         }
-        self.wake_if_late();
+        self.reschedule();
     }
 
     /// Returns the time left on a hold. Since version 2, a loss notification precedes a zero.
     fn time_left(&self, id: u64, hold: &mut AgentHold, read_at: Instant) -> Duration {
-        let left = hold.tell(read_at);
-        if left.is_zero()
+        let remaining = hold.report_lease(read_at);
+        if remaining.is_zero()
             && self.version > 1
-            && let Some(reason) = hold.loss()
+            && let Some(reason) = hold.loss_reason()
         {
             self.report_loss(id, hold, reason);
         }
-        left
+        remaining
     }
 
-    fn report_loss(&self, id: u64, hold: &mut AgentHold, reason: LossReason) {
-        if hold.report() {
-            let word = (self.version > 1).then(|| reason.word());
-            self.outbox.send(&LossNotice { lost: id, why: reason.to_string(), reason: word });
+    fn report_loss(&self, id: u64, hold: &mut AgentHold, reason: HoldLoss) {
+        if hold.mark_reported() {
+            let code = (self.version > 1).then(|| reason.as_str());
+            self.outbox.send(&LossEvent { lost: id, why: reason.to_string(), reason: code });
             // Monitors detect an expiry themselves, and the other reasons have their own notices.
-            if let LossReason::MaxHold | LossReason::Lease(LostWhy::Ended | LostWhy::Store) = reason
-            {
-                self.post(notices::for_loss(hold.guards()));
+            if let HoldLoss::MaxHold | HoldLoss::Lease(LostWhy::Ended | LostWhy::Store) = reason {
+                self.publish(notices::for_loss(hold.guards()));
             }
         }
     }
 
-    fn post(&self, notices: Vec<Notice>) {
+    fn publish(&self, notices: Vec<Notice>) {
         if let Some(task) = notices::post_in_background(self.client(), notices) {
-            self.poster.set(Some(task));
+            self.notice_task.set(Some(task));
         }
     }
 
@@ -320,46 +322,46 @@ impl Session {
     fn downgrade(self: &Rc<Session>, id: u64, hold: u64, read_at: Instant) {
         let Some(guards) = self.claims.borrow_mut().with_hold(hold, |hold| hold.guards().to_vec())
         else {
-            return self.outbox.answer(id, TimeLeft::from(Duration::ZERO));
+            return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
         let session = Rc::clone(self);
         spawn_local(async move {
-            let done = join_all(guards.iter().map(|guard| guard.downgrade())).await;
+            let results = join_all(guards.iter().map(|guard| guard.downgrade())).await;
             // Drop before responding: a `release` that follows must really release the lock.
             drop(guards);
-            match done.into_iter().find_map(Result::err) {
+            match results.into_iter().find_map(Result::err) {
                 Some(error) => session.outbox.fail(id, error),
                 None => {
-                    let order = CheckOrder { hold, max_hold_ms: None, min_hold_ms: None };
-                    session.check(id, &order, read_at);
+                    let req = CheckRequest { hold, max_hold_ms: None, min_hold_ms: None };
+                    session.check(id, &req, read_at);
                 }
             }
         });
     }
 
-    fn release(self: &Rc<Session>, id: u64, claim: u64, read_at: Instant) {
-        let ended = self.claims.borrow_mut().remove(claim);
-        let Some(SessionClaim::Holds(mut hold)) = ended else {
-            if ended.is_none() {
-                self.undo_detach(claim, read_at);
+    fn release(self: &Rc<Session>, id: u64, hold_id: u64, read_at: Instant) {
+        let removed = self.claims.borrow_mut().remove(hold_id);
+        let Some(SessionClaim::Holding(mut hold)) = removed else {
+            if removed.is_none() {
+                self.undo_detach(hold_id, read_at);
             }
-            self.cancel(claim, ended);
-            return self.outbox.answer(id, TimeLeft::from(Duration::ZERO));
+            self.cancel(hold_id, removed);
+            return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
-        let (left, session) = (self.time_left(claim, &mut hold, read_at), Rc::clone(self));
+        let (remaining, session) = (self.time_left(hold_id, &mut hold, read_at), Rc::clone(self));
         // The library stops retrying after one TTL, but a resumed lock may have a far longer lease.
-        let stored = hold.order().is_resumed.then(|| hold.stored_locks(&self.client()));
+        let detached = hold.request().is_resumed.then(|| hold.to_detached(&self.client()));
         spawn_local(async move {
-            let only = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
+            let sole_claim = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
             let ReleaseResult { was_held, warning } = hold.release().await;
-            if let Some(Ok(locks)) = stored.filter(|_| !was_held || warning.is_some()) {
+            if let Some(Ok(locks)) = detached.filter(|_| !was_held || warning.is_some()) {
                 session.release_in_background(Rc::new(locks));
             }
-            let told = if was_held { left } else { Duration::ZERO };
-            session.outbox.answer(id, TimeLeft::from(told).with_warning(warning));
+            let reported = if was_held { remaining } else { Duration::ZERO };
+            session.outbox.respond(id, LeaseResponse::from(reported).with_warning(warning));
             // Only the release revealed this loss, so monitors do not know of it yet.
-            if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
-                session.post(vec![Notice::Lost(claim)]);
+            if let Some(claim) = sole_claim.filter(|_| !was_held && !remaining.is_zero()) {
+                session.publish(vec![Notice::Lost(claim)]);
             }
         });
     }
@@ -367,74 +369,75 @@ impl Session {
     /// Cancels the wait or the watch that the request `id` started.
     fn cancel(&self, id: u64, claim: Option<SessionClaim>) {
         match claim {
-            Some(SessionClaim::Waits(task)) => {
+            Some(SessionClaim::Waiting(task)) => {
                 task.abort();
-                self.outbox.answer(id, BusyAnswer::new(Vec::new()));
+                self.outbox.respond(id, BusyResponse::new(Vec::new()));
             }
-            Some(SessionClaim::Watches(task)) => task.abort(),
-            Some(SessionClaim::Holds(_)) | None => {}
+            Some(SessionClaim::Watching(task)) => task.abort(),
+            Some(SessionClaim::Holding(_)) | None => {}
         }
     }
 
     /// Reports the holders of a lock now, and after each change.
     async fn watch(self: Rc<Session>, id: u64, name: String) {
         let first = async {
-            let Connected { client, .. } = self.store.wait(Duration::ZERO).await?;
+            let ConnectedClient { client, .. } = self.link.connect(Duration::ZERO).await?;
             Ok((client, client.inspect(&name).await?))
         };
-        let (client, mut seen) = match first.await {
+        let (client, mut previous) = match first.await {
             Ok(first) => first,
             Err(error) => {
                 self.claims.borrow_mut().remove(id);
                 return self.outbox.fail(id, error);
             }
         };
-        self.outbox.answer(id, StoreAnswer::Lock(LockView::from(&seen)));
+        self.outbox.respond(id, StoreResponse::Lock(LockView::from(&previous)));
         loop {
-            self.outbox.room().await;
-            match client.changed(&name, &seen).await {
+            self.outbox.writable().await;
+            match client.changed(&name, &previous).await {
                 Ok(lock) => {
-                    if holders(&lock) != holders(&seen) {
-                        self.outbox.send(&ChangeNotice { watch: id, lock: LockView::from(&lock) });
+                    if holders(&lock) != holders(&previous) {
+                        self.outbox.send(&ChangeEvent { watch: id, lock: LockView::from(&lock) });
                     }
-                    seen = lock;
+                    previous = lock;
                 }
                 // An operator may grant the missing permission.
-                Err(_) => sleep(PAUSE_AFTER_ERROR).await,
+                Err(_) => sleep(WATCH_RETRY_DELAY).await,
             }
         }
     }
 
     /// Runs `call` in the background, and responds with its result.
-    fn call(
+    fn spawn_call(
         self: &Rc<Session>,
         id: u64,
-        work: impl AsyncFnOnce(&Client) -> Result<StoreAnswer, Error> + 'static,
+        call: impl AsyncFnOnce(&Client) -> Result<StoreResponse, Error> + 'static,
     ) {
         let session = Rc::clone(self);
         spawn_local(async move {
-            let answer = async { work(&session.store.wait(Duration::ZERO).await?.client).await };
-            match answer.await {
-                Ok(answer) => session.outbox.answer(id, answer),
+            let response =
+                async { call(&session.link.connect(Duration::ZERO).await?.client).await };
+            match response.await {
+                Ok(response) => session.outbox.respond(id, response),
                 Err(error) => session.outbox.fail(id, error),
             }
         });
     }
 
     /// Cancels the waits and watches of a disconnected client, and abandons its holds.
-    async fn end(&self) {
+    async fn close(&self) {
         let mut holds = Vec::new();
         for claim in self.claims.take().into_claims() {
             match claim {
-                SessionClaim::Holds(hold) => holds.push(*hold),
-                SessionClaim::Waits(task) | SessionClaim::Watches(task) => task.abort(),
+                SessionClaim::Holding(hold) => holds.push(*hold),
+                SessionClaim::Waiting(task) | SessionClaim::Watching(task) => task.abort(),
             }
         }
         if !holds.is_empty() {
             abandon_all(holds, self.client()).await;
         }
         // A client often exits right after a loss, and disconnecting would cancel its notice.
-        if let Some(task) = self.poster.take() {
+        if let Some(task) = self.notice_task.take() {
             let _ = task.await;
         }
     }

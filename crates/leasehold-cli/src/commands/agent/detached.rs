@@ -5,20 +5,20 @@ use futures_util::future::join_all;
 use leasehold::{Claimed, Client, Error, ErrorKind, Guard, HoldPolicy, Instant};
 
 /// The locks of a hold that is or was detached, by their claim ids.
-pub struct StoredLocks {
+pub struct DetachedLocks {
     claims: Vec<Claimed>,
-    cools_until: Instant,
+    min_hold_end: Instant,
 }
 
-impl StoredLocks {
+impl DetachedLocks {
     /// Also forbids handing the claim ids off to another hold, which a late release would harm.
     ///
     /// # Errors
     /// See [`Client::claimed`].
-    pub fn new(client: &Client, guards: &[Guard], cools_until: Instant) -> Result<Self, Error> {
+    pub fn new(client: &Client, guards: &[Guard], min_hold_end: Instant) -> Result<Self, Error> {
         guards.iter().for_each(Guard::forbid_hand_off);
         let claims = guards.iter().map(|guard| client.claimed(guard.resource(), guard.claim()));
-        Ok(StoredLocks { claims: claims.collect::<Result<_, _>>()?, cools_until })
+        Ok(DetachedLocks { claims: claims.collect::<Result<_, _>>()?, min_hold_end })
     }
 
     /// Returns the claims, in the order of the guards.
@@ -28,10 +28,12 @@ impl StoredLocks {
 
     /// Releases the locks. While the store is unavailable and `may_retry` returns true, retries
     /// until even the longest possible lease has expired.
-    pub async fn release(&self, is_wanted: impl Fn() -> bool) {
-        let (keep, end) = (self.cools_until.since(now()), now() + HoldPolicy::MAX_TTL);
-        let retry_if =
-            |error: &Error| error.kind() == ErrorKind::Unavailable && now() < end && is_wanted();
-        join_all(self.claims.iter().map(|it| it.release_abandoned_retrying(keep, retry_if))).await;
+    pub async fn release(&self, may_retry: impl Fn() -> bool) {
+        let (cooldown, deadline) = (self.min_hold_end.since(now()), now() + HoldPolicy::MAX_TTL);
+        let retry_if = |error: &Error| {
+            error.kind() == ErrorKind::Unavailable && now() < deadline && may_retry()
+        };
+        join_all(self.claims.iter().map(|c| c.release_abandoned_retrying(cooldown, retry_if)))
+            .await;
     }
 }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// One hour. Nothing that is measured here takes longer.
-const LONGEST: u64 = 3_600_000_000_000;
+const MAX_NANOS: u64 = 3_600_000_000_000;
 
 /// A histogram of durations.
 #[derive(Clone, Debug)]
@@ -14,7 +14,7 @@ pub struct Durations(Histogram<u64>);
 impl Default for Durations {
     fn default() -> Durations {
         Durations(
-            Histogram::new_with_bounds(1, LONGEST, 3)
+            Histogram::new_with_bounds(1, MAX_NANOS, 3)
                 .expect("the bounds and the precision are valid"),
         )
     }
@@ -22,12 +22,12 @@ impl Default for Durations {
 
 impl Durations {
     /// Records one duration.
-    pub fn record(&mut self, span: Duration) {
-        self.0.saturating_record(u64::try_from(span.as_nanos()).unwrap_or(LONGEST));
+    pub fn record(&mut self, duration: Duration) {
+        self.0.saturating_record(u64::try_from(duration.as_nanos()).unwrap_or(MAX_NANOS));
     }
 
     /// Adds all durations of `other`.
-    pub fn add(&mut self, other: &Durations) {
+    pub fn merge(&mut self, other: &Durations) {
         self.0.add(&other.0).expect("all histograms have the same bounds");
     }
 
@@ -37,14 +37,14 @@ impl Durations {
     }
 
     /// Returns the percentiles, rounded to 0.1 µs.
-    pub fn spread(&self) -> Percentiles {
+    pub fn percentiles(&self) -> Percentiles {
         let micros = |nanos: u64| (nanos as f64 / 100.0).round() / 10.0;
-        let at = |quantile| micros(self.0.value_at_quantile(quantile));
+        let micros_at = |quantile| micros(self.0.value_at_quantile(quantile));
         Percentiles {
-            p50: at(0.5),
-            p90: at(0.9),
-            p99: at(0.99),
-            p99_9: at(0.999),
+            p50: micros_at(0.5),
+            p90: micros_at(0.9),
+            p99: micros_at(0.99),
+            p99_9: micros_at(0.999),
             max: micros(self.0.max()),
         }
     }
@@ -66,7 +66,7 @@ pub struct Percentiles {
 }
 
 /// Returns Jain's fairness index: 1 if all shares are equal, 1/n if one has everything.
-pub fn jain(shares: &[u64]) -> f64 {
+pub fn jain_index(shares: &[u64]) -> f64 {
     let sum: f64 = shares.iter().map(|&share| share as f64).sum();
     let squares: f64 = shares.iter().map(|&share| (share as f64).powi(2)).sum();
     let index = if squares == 0.0 { 1.0 } else { sum * sum / (shares.len() as f64 * squares) };
@@ -74,13 +74,13 @@ pub fn jain(shares: &[u64]) -> f64 {
 }
 
 /// Returns the rate per second, rounded to one decimal.
-pub fn rate(count: u64, elapsed: Duration) -> f64 {
+pub fn per_second(count: u64, elapsed: Duration) -> f64 {
     let seconds = elapsed.as_secs_f64();
     if seconds > 0.0 { (count as f64 / seconds * 10.0).round() / 10.0 } else { 0.0 }
 }
 
 /// Formats microseconds with a suitable unit.
-pub fn humane(micros: f64) -> String {
+pub fn format_duration(micros: f64) -> String {
     match micros {
         ..10.0 => format!("{micros:.1}µs"),
         ..10_000.0 => format!("{micros:.0}µs"),
@@ -94,35 +94,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spread_is_within_a_thousandth() {
-        let mut spans = Durations::default();
+    fn percentiles_are_accurate_to_a_thousandth() {
+        let mut durations = Durations::default();
         for micros in 1..=1000 {
-            spans.record(Duration::from_micros(micros));
+            durations.record(Duration::from_micros(micros));
         }
-        let mut all = Durations::default();
-        all.add(&spans);
-        let spread = all.spread();
-        for (seen, exact) in
-            [(spread.p50, 500.0), (spread.p90, 900.0), (spread.p99, 990.0), (spread.max, 1000.0)]
-        {
-            assert!((seen - exact).abs() <= exact / 1000.0 + 0.1, "{seen} for {exact}");
+        let mut merged = Durations::default();
+        merged.merge(&durations);
+        let p = merged.percentiles();
+        for (actual, exact) in [(p.p50, 500.0), (p.p90, 900.0), (p.p99, 990.0), (p.max, 1000.0)] {
+            assert!((actual - exact).abs() <= exact / 1000.0 + 0.1, "{actual} for {exact}");
         }
-        assert_eq!(all.count(), 1000);
+        assert_eq!(merged.count(), 1000);
     }
 
     #[test]
-    fn a_span_beyond_all_bounds_is_the_longest() {
-        let mut spans = Durations::default();
-        spans.record(Duration::MAX);
-        spans.record(Duration::ZERO);
-        assert_eq!(spans.count(), 2);
-        assert!(spans.spread().max >= 3.59e9);
+    fn oversized_duration_is_clamped() {
+        let mut durations = Durations::default();
+        durations.record(Duration::MAX);
+        durations.record(Duration::ZERO);
+        assert_eq!(durations.count(), 2);
+        assert!(durations.percentiles().max >= 3.59e9);
     }
 
     #[test]
-    fn jain_is_one_for_equal_shares_and_a_share_for_one_alone() {
-        assert_eq!(jain(&[5, 5, 5]), 1.0);
-        assert_eq!(jain(&[9, 0, 0]), 0.3333);
-        assert_eq!(jain(&[0, 0]), 1.0);
+    fn jain_index_ranges_from_one_nth_to_one() {
+        assert_eq!(jain_index(&[5, 5, 5]), 1.0);
+        assert_eq!(jain_index(&[9, 0, 0]), 0.3333);
+        assert_eq!(jain_index(&[0, 0]), 1.0);
     }
 }

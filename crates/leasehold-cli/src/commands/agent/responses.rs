@@ -1,6 +1,6 @@
 //! The responses and notifications of the agent protocol (`docs/internals/protocol.md`).
 
-use super::requests::AcquireOrder;
+use super::requests::AcquireRequest;
 use crate::output::view::{LockView, millis};
 use leasehold::{ClaimId, Error, ErrorKind, Token};
 use serde::{Serialize, Serializer};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A response: the id of its request, and the fields of `body`.
 #[derive(Debug, Serialize)]
-pub struct AgentAnswer<T> {
+pub struct AgentResponse<T> {
     /// Missing only if the request had none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
@@ -20,7 +20,7 @@ pub struct AgentAnswer<T> {
 
 /// The response to `hello`.
 #[derive(Debug, Serialize)]
-pub struct Greeting {
+pub struct HelloResponse {
     /// The protocol version of this connection.
     pub version: u64,
     /// The agent's own version.
@@ -41,32 +41,32 @@ pub struct Greeting {
 
 /// The response to `credentials`.
 #[derive(Debug, Serialize)]
-pub struct CredentialsAnswer {
+pub struct CredentialsResponse {
     /// True if the agent is about to connect, and needs fresh credentials.
     pub wanted: bool,
 }
 
 /// The response to a granted `acquire` or `resume`.
 #[derive(Debug, Serialize)]
-pub struct GrantAnswer<'a> {
+pub struct GrantResponse<'a> {
     /// The fencing token of the lock, or of the first of several.
-    pub token: AsText<Token>,
+    pub token: AsString<Token>,
     /// The claim id of that lock.
-    pub claim: AsText<ClaimId>,
+    pub claim: AsString<ClaimId>,
     /// How long the lock is guaranteed, counted from when the request was sent.
     pub for_ms: u64,
     /// For several locks, the token of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub tokens: BTreeMap<&'a str, AsText<Token>>,
+    pub tokens: BTreeMap<&'a str, AsString<Token>>,
     /// For several locks, the claim id of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub claims: BTreeMap<&'a str, AsText<ClaimId>>,
+    pub claims: BTreeMap<&'a str, AsString<ClaimId>>,
     /// Set for a `resume`.
     #[serde(flatten)]
     pub resumed: Option<ResumedLock<'a>>,
     /// Locks whose number of permits differs from the client's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub capacities: Vec<OtherCapacity>,
+    pub capacities: Vec<CapacityMismatch>,
     /// Human-readable warnings about the store, or about the effect of a lock name in it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -87,45 +87,45 @@ pub struct ResumedLock<'a> {
     lock_delay_ms: u64,
 }
 
-impl<'a> From<&'a AcquireOrder> for ResumedLock<'a> {
-    fn from(order: &'a AcquireOrder) -> ResumedLock<'a> {
+impl<'a> From<&'a AcquireRequest> for ResumedLock<'a> {
+    fn from(request: &'a AcquireRequest) -> ResumedLock<'a> {
         ResumedLock {
-            name: order.first_name(),
-            names: &order.names,
-            permits: order.permits,
-            shared: order.shared,
-            ttl_ms: millis(order.ttl()),
-            min_hold_ms: order.min_hold_ms,
-            lock_delay_ms: order.lock_delay_ms,
+            name: request.first_name(),
+            names: &request.names,
+            permits: request.permits,
+            shared: request.shared,
+            ttl_ms: millis(request.ttl()),
+            min_hold_ms: request.min_hold_ms,
+            lock_delay_ms: request.lock_delay_ms,
         }
     }
 }
 
 /// The response to `detach`.
 #[derive(Debug, Serialize)]
-pub struct DetachAnswer {
+pub struct DetachResponse {
     /// The string to pass to `resume`.
     pub ticket: String,
 }
 
 /// The response to an `acquire` that timed out or was cancelled.
 #[derive(Debug, Serialize)]
-pub struct BusyAnswer {
+pub struct BusyResponse {
     busy: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    capacities: Vec<OtherCapacity>,
+    capacities: Vec<CapacityMismatch>,
 }
 
-impl BusyAnswer {
+impl BusyResponse {
     /// Creates a response that also reports these mismatches.
-    pub fn new(capacities: Vec<OtherCapacity>) -> BusyAnswer {
-        BusyAnswer { busy: true, capacities }
+    pub fn new(capacities: Vec<CapacityMismatch>) -> BusyResponse {
+        BusyResponse { busy: true, capacities }
     }
 }
 
 /// A lock that is in use with a different number of permits than the client requested.
 #[derive(Debug, Serialize)]
-pub struct OtherCapacity {
+pub struct CapacityMismatch {
     /// The name of the lock.
     pub name: String,
     /// The number in use, which applies.
@@ -136,29 +136,29 @@ pub struct OtherCapacity {
 
 /// The response to `check`, `downgrade` and `release`: the time left on the lease.
 #[derive(Debug, Serialize)]
-pub struct TimeLeft {
+pub struct LeaseResponse {
     for_ms: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
 
-impl TimeLeft {
+impl LeaseResponse {
     /// Adds a warning for the client's log.
-    pub fn with_warning(self, warning: Option<String>) -> TimeLeft {
-        TimeLeft { warnings: Vec::from_iter(warning), ..self }
+    pub fn with_warning(self, warning: Option<String>) -> LeaseResponse {
+        LeaseResponse { warnings: Vec::from_iter(warning), ..self }
     }
 }
 
-impl From<Duration> for TimeLeft {
-    fn from(left: Duration) -> TimeLeft {
-        TimeLeft { for_ms: millis(left), warnings: Vec::new() }
+impl From<Duration> for LeaseResponse {
+    fn from(remaining: Duration) -> LeaseResponse {
+        LeaseResponse { for_ms: millis(remaining), warnings: Vec::new() }
     }
 }
 
 /// The response to a request that concerns no hold: one field, named after the variant.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum StoreAnswer {
+pub enum StoreResponse {
     /// For `list`.
     Locks(Vec<LockView>),
     /// For `inspect` and `watch`.
@@ -173,20 +173,20 @@ pub enum StoreAnswer {
 
 /// The response to a failed request.
 #[derive(Debug, Serialize)]
-pub struct ErrorAnswer {
+pub struct ErrorResponse {
     error: &'static str,
     message: String,
 }
 
-impl ErrorAnswer {
+impl ErrorResponse {
     /// Returns the response to a line that is not a valid request.
-    pub fn invalid(message: String) -> ErrorAnswer {
-        ErrorAnswer { error: "config", message }
+    pub fn invalid(message: String) -> ErrorResponse {
+        ErrorResponse { error: "config", message }
     }
 }
 
-impl From<Error> for ErrorAnswer {
-    fn from(error: Error) -> ErrorAnswer {
+impl From<Error> for ErrorResponse {
+    fn from(error: Error) -> ErrorResponse {
         let kind = match error.kind() {
             ErrorKind::Config => "config",
             ErrorKind::Lost => "lost",
@@ -195,13 +195,13 @@ impl From<Error> for ErrorAnswer {
             _ => "unavailable",
         };
         // The `Debug` format includes the causes.
-        ErrorAnswer { error: kind, message: format!("{error:?}") }
+        ErrorResponse { error: kind, message: format!("{error:?}") }
     }
 }
 
 /// The notification that a lock was lost.
 #[derive(Debug, Serialize)]
-pub struct LossNotice {
+pub struct LossEvent {
     /// The id of its `acquire`.
     pub lost: u64,
     /// The reason, human-readable.
@@ -213,7 +213,7 @@ pub struct LossNotice {
 
 /// The notification that the holders of a watched lock have changed.
 #[derive(Debug, Serialize)]
-pub struct ChangeNotice {
+pub struct ChangeEvent {
     /// The id of the `watch`.
     pub watch: u64,
     /// The current state of the lock.
@@ -222,9 +222,9 @@ pub struct ChangeNotice {
 
 /// Serializes a value as a string, because a token may not fit into a JavaScript number.
 #[derive(Debug)]
-pub struct AsText<T>(pub T);
+pub struct AsString<T>(pub T);
 
-impl<T: std::fmt::Display> Serialize for AsText<T> {
+impl<T: std::fmt::Display> Serialize for AsString<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&self.0)
     }
