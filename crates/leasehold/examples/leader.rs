@@ -13,15 +13,15 @@ async fn serve(url: String, address: String) -> Result<(), Error> {
 }
 
 /// The leader's work, which is cancelled if leadership is lost.
-async fn schedule(term: Guard) {
+async fn schedule(guard: Guard) {
     // Check the lease before each step that two leaders must not run concurrently.
-    while term.check(Duration::from_secs(1)).is_ok() {
+    while guard.check(Duration::from_secs(1)).is_ok() {
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Watches the election, and stops each leader in turn. Returns their addresses.
-pub(crate) async fn follow(url: &str) -> Result<Vec<String>, Error> {
+pub(crate) async fn run(url: &str) -> Result<Vec<String>, Error> {
     let mut servers = HashMap::new();
     for number in 1..=3 {
         let address = format!("http://10.0.0.{number}");
@@ -43,6 +43,6 @@ pub(crate) async fn follow(url: &str) -> Result<Vec<String>, Error> {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:leader".into());
-    println!("the leaders were {:?}", follow(&url).await?);
+    println!("the leaders were {:?}", run(&url).await?);
     Ok(())
 }

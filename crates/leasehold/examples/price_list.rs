@@ -20,7 +20,7 @@ impl Prices {
         self.1.fetch_add(1, SeqCst);
     }
 
-    async fn fit(&self) -> bool {
+    async fn are_consistent(&self) -> bool {
         let with_tax = self.0.load(SeqCst);
         sleep(Duration::from_millis(5)).await;
         with_tax == self.1.load(SeqCst)
@@ -28,7 +28,7 @@ impl Prices {
 }
 
 /// Three writers raise the prices while others read. Returns the number of inconsistent reads.
-pub(crate) async fn read_and_write(url: &str) -> Result<usize, Error> {
+pub(crate) async fn run(url: &str) -> Result<usize, Error> {
     let lock = Client::connect(url).await?.rw_lock("prices")?;
     let prices = Arc::new(Prices::default());
     let mut tasks = JoinSet::new();
@@ -37,21 +37,21 @@ pub(crate) async fn read_and_write(url: &str) -> Result<usize, Error> {
         tasks.spawn(async move {
             if number % 5 > 0 {
                 let _reader = lock.read().acquire().await?; // shared with other readers
-                return Ok(prices.fit().await);
+                return Ok(prices.are_consistent().await);
             }
             let writer = lock.write().acquire().await?; // exclusive
             prices.raise().await;
             writer.downgrade().await?; // admits readers, but no other writer
-            Ok::<_, Error>(prices.fit().await)
+            Ok::<_, Error>(prices.are_consistent().await)
         });
     }
-    let fitted = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    Ok(fitted.into_iter().filter(|fitted| !fitted).count())
+    let results = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    Ok(results.into_iter().filter(|consistent| !consistent).count())
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:".into());
-    println!("{} of {} reads were inconsistent", read_and_write(&url).await?, READERS + 3);
+    println!("{} of {} reads were inconsistent", run(&url).await?, READERS + 3);
     Ok(())
 }

@@ -21,15 +21,15 @@ async fn add(bank: &Bank, account: usize, amount: i64) {
 async fn transfer(client: &Client, bank: &Bank, from: usize, to: usize) -> Result<(), Error> {
     // The locks are acquired in name order, so an opposite transfer cannot cause a deadlock.
     let locks = client.lock_all([from, to].map(|account| format!("account:{account}")))?;
-    let both = locks.acquire().await?;
+    let guards = locks.acquire().await?;
     add(bank, from, -1).await;
     add(bank, to, 1).await;
-    both.release().await?;
+    guards.release().await?;
     Ok(())
 }
 
 /// Sends one coin from each account to each other one, ten times. Returns the final balances.
-pub(crate) async fn settle(url: &str) -> Result<Vec<i64>, Error> {
+pub(crate) async fn run(url: &str) -> Result<Vec<i64>, Error> {
     let (client, bank) = (Client::connect(url).await?, Arc::new(Bank::default()));
     let mut transfers = JoinSet::new();
     for number in 0..10 * ACCOUNTS * (ACCOUNTS - 1) {
@@ -45,6 +45,6 @@ pub(crate) async fn settle(url: &str) -> Result<Vec<i64>, Error> {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:".into());
-    println!("balances after equal transfers in and out: {:?}", settle(&url).await?);
+    println!("balances after equal transfers in and out: {:?}", run(&url).await?);
     Ok(())
 }

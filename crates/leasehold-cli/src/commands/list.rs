@@ -1,7 +1,7 @@
 //! `leasehold list`: shows the locks that have a holder or a waiter.
 
 use crate::args::List;
-use crate::monitor::matches;
+use crate::monitor::glob_match;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
@@ -15,7 +15,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
     let store = choose_store(&args.store.to_options())?;
     let mut locks = request_once(store.connect_read_only(), Client::list)?;
     if let Some(pattern) = &args.pattern {
-        locks.retain(|lock| matches(pattern, lock.resource.as_str()));
+        locks.retain(|lock| glob_match(pattern, lock.resource.as_str()));
     }
     if args.json {
         print_json(&locks.iter().map(LockView::from).collect::<Vec<_>>())?;

@@ -1,17 +1,17 @@
 //! One holder or waiter, tracked across polls.
 
-use super::ending::{ClaimEnd, EndCause, Ending, Interval};
-use super::look::SnapshotTime;
+use super::ending::{ClaimEnd, EndCause, Ending, PollWindow};
+use super::snapshot::PollTime;
 use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Two polls report the start of one hold, or the expiry of one lease, within this margin.
-const JITTER: Duration = Duration::from_millis(300);
+const JITTER_MARGIN: Duration = Duration::from_millis(300);
 
 /// A holder or a waiter as of the last poll.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SeenClaim {
+pub struct TrackedClaim {
     pub info: ClaimInfo,
     /// When it began to hold or to wait.
     pub began: Duration,
@@ -22,9 +22,9 @@ pub struct SeenClaim {
     /// Its ending, if that is known while the store still lists it.
     pub(super) ending: Option<Ending>,
     /// The end of the last poll that showed it.
-    pub(super) answered: Duration,
+    pub(super) last_seen: Duration,
     /// The longest remaining lease that any poll showed: an estimate of the TTL.
-    most: Duration,
+    max_lease: Duration,
     was_renewed: bool,
 }
 
@@ -46,98 +46,98 @@ pub struct EndedClaim {
     /// Whether it held or waited.
     pub role: ClaimRole,
     /// The claim as it was last seen.
-    pub claim: SeenClaim,
+    pub claim: TrackedClaim,
     /// When it ended, or when that was noticed.
     pub at: Duration,
     /// How it ended.
     pub ending: Ending,
 }
 
-impl SeenClaim {
+impl TrackedClaim {
     /// Returns true if a holder that renewed its lease before has stopped doing so.
     pub fn has_stopped_renewing(&self) -> bool {
-        let is_overdue = self.info.lease_left.is_some_and(|left| left < self.most / 3);
+        let is_overdue = self.info.lease_left.is_some_and(|left| left < self.max_lease / 3);
         self.info.state == ClaimState::Live && self.was_renewed && is_overdue
     }
 
     /// Returns true if a renewal was overdue. A holder renews when two thirds of its TTL are left.
     pub(super) fn has_missed_renewal(&self) -> bool {
-        let least = self.most / if self.was_renewed { 2 } else { 3 };
-        self.info.lease_left.is_some_and(|left| left < least)
+        let threshold = self.max_lease / if self.was_renewed { 2 } else { 3 };
+        self.info.lease_left.is_some_and(|left| left < threshold)
     }
 
     /// Applies the data of a poll. `previous` is the same claim in the previous poll.
     pub(super) fn new(
-        when: SnapshotTime,
+        time: PollTime,
         info: &ClaimInfo,
-        before: Option<SeenClaim>,
-    ) -> SeenClaim {
+        previous: Option<TrackedClaim>,
+    ) -> TrackedClaim {
         let left = info.lease_left.unwrap_or_default();
-        let lease_end = info.lease_left.map(|left| when.answered + left);
-        let valid_until = info.lease_left.map(|left| when.requested + left);
-        let began = when.answered.saturating_sub(info.since.unwrap_or_default());
-        let Some(mut seen) = before else {
-            return SeenClaim {
+        let lease_end = info.lease_left.map(|left| time.received + left);
+        let valid_until = info.lease_left.map(|left| time.requested + left);
+        let began = time.received.saturating_sub(info.since.unwrap_or_default());
+        let Some(mut claim) = previous else {
+            return TrackedClaim {
                 info: info.clone(),
                 began,
                 lease_end,
                 valid_until,
                 ending: None,
                 was_renewed: false,
-                most: left,
-                answered: when.answered,
+                max_lease: left,
+                last_seen: time.received,
             };
         };
         // Some stores report a token and a client a moment after the hold, so known ones are kept.
-        seen.info.token = info.token.or(seen.info.token);
-        if seen.info.about.is_none() {
-            seen.info.about.clone_from(&info.about);
+        claim.info.token = info.token.or(claim.info.token);
+        if claim.info.about.is_none() {
+            claim.info.about.clone_from(&info.about);
         }
-        seen.info.permits = info.permits;
-        seen.info.since = info.since;
-        seen.info.lease_left = info.lease_left;
-        seen.info.state = info.state;
-        if info.since.is_some() && began > seen.began + JITTER {
-            seen.began = began;
+        claim.info.permits = info.permits;
+        claim.info.since = info.since;
+        claim.info.lease_left = info.lease_left;
+        claim.info.state = info.state;
+        if info.since.is_some() && began > claim.began + JITTER_MARGIN {
+            claim.began = began;
         }
-        if !is_near(seen.lease_end, lease_end) {
-            seen.was_renewed |= valid_until > seen.lease_end;
-            seen.lease_end = lease_end;
+        if !is_near(claim.lease_end, lease_end) {
+            claim.was_renewed |= valid_until > claim.lease_end;
+            claim.lease_end = lease_end;
         }
-        seen.valid_until = valid_until;
-        seen.most = seen.most.max(left);
-        seen.answered = when.answered;
-        seen
+        claim.valid_until = valid_until;
+        claim.max_lease = claim.max_lease.max(left);
+        claim.last_seen = time.received;
+        claim
     }
 
-    pub(super) fn is_of(&self, holder: &ClaimInfo) -> bool {
+    pub(super) fn same_claim(&self, holder: &ClaimInfo) -> bool {
         self.info.claim == holder.claim && self.info.foreign == holder.foreign
     }
 
-    pub(super) fn has_token_of(&self, holder: &ClaimInfo) -> bool {
+    pub(super) fn matches_token(&self, holder: &ClaimInfo) -> bool {
         self.info.token.is_none() || holder.token.is_none() || self.info.token == holder.token
     }
 
     /// Marks this hold as the successor of an earlier hold of the same claim.
-    pub(super) fn follow(&mut self, earlier: &SeenClaim) {
-        self.most = self.most.max(earlier.most);
-        self.began = self.began.max(earlier.answered).min(self.answered);
+    pub(super) fn continue_from(&mut self, earlier: &TrackedClaim) {
+        self.max_lease = self.max_lease.max(earlier.max_lease);
+        self.began = self.began.max(earlier.last_seen).min(self.last_seen);
     }
 
     /// Returns how this hold ended, now that the store shows it in cooldown.
-    pub(super) fn cools_down(&self, cooldown: &ClaimInfo, interval: Interval) -> Ending {
-        let end = cooldown.lease_left.map(|left| interval.when.answered + left);
+    pub(super) fn cooldown_ending(&self, cooldown: &ClaimInfo, interval: PollWindow) -> Ending {
+        let end = cooldown.lease_left.map(|left| interval.time.received + left);
         // On Redis, a lease includes its lock delay, so an expiry does not move the reported end.
         // Nor does a release with a `min_hold` that is as long as the TTL.
         let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
         match has_same_end {
-            true if self.was_renewed => ClaimEnd::Lost.by(EndCause::Expired),
+            true if self.was_renewed => ClaimEnd::Lost.due_to(EndCause::Expired),
             true => ClaimEnd::Unknown.into(),
-            false => Ending::of(self, interval),
+            false => Ending::determine(self, interval),
         }
     }
 
-    pub(super) fn ended(
+    pub(super) fn into_ended(
         self,
         resource: &ResourceName,
         role: ClaimRole,
@@ -148,9 +148,9 @@ impl SeenClaim {
     }
 }
 
-fn is_near(one: Option<Duration>, other: Option<Duration>) -> bool {
-    match (one, other) {
-        (Some(one), Some(other)) => one.abs_diff(other) < JITTER,
-        (one, other) => one == other,
+fn is_near(a: Option<Duration>, b: Option<Duration>) -> bool {
+    match (a, b) {
+        (Some(a), Some(b)) => a.abs_diff(b) < JITTER_MARGIN,
+        (a, b) => a == b,
     }
 }

@@ -3,17 +3,17 @@
 //! No store records a release. So a hold counts as released only if everything else is ruled out:
 //! its lease was valid, the store was up and kept its data, and no notice says otherwise.
 
-use super::claims::SeenClaim;
-use super::look::SnapshotTime;
+use super::claims::TrackedClaim;
+use super::snapshot::PollTime;
 use leasehold::{ClaimState, Notice};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// In a busy store, a younger hold was probably released right after it was seen.
-const YOUNG: Duration = Duration::from_secs(1);
+const YOUNG_HOLD_AGE: Duration = Duration::from_secs(1);
 
 /// For this long after an outage, a holder may still be releasing a lock that it has lost.
-const AFTERMATH: Duration = Duration::from_secs(3);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(3);
 
 /// How a hold or a wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,13 +60,13 @@ pub struct Ending {
 
 /// What happened to the store between two polls.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Interval {
+pub(super) struct PollWindow {
     /// The time of the later poll.
-    pub when: SnapshotTime,
+    pub time: PollTime,
     /// When the last outage ended.
-    pub recovered: Option<Duration>,
+    pub recovered_at: Option<Duration>,
     /// [`ClaimEnd::Lost`] if the store has lost its data, [`ClaimEnd::Unknown`] if it may have.
-    pub wiped: Option<ClaimEnd>,
+    pub data_loss: Option<ClaimEnd>,
     /// True if holders change frequently.
     pub is_busy: bool,
 }
@@ -84,49 +84,49 @@ impl ClaimEnd {
     }
 
     /// Adds a cause.
-    pub fn by(self, cause: EndCause) -> Ending {
+    pub fn due_to(self, cause: EndCause) -> Ending {
         Ending { end: self, cause: Some(cause) }
     }
 }
 
 impl Ending {
     /// Returns the claim whose ending a notice reports, and that ending.
-    pub fn noticed(notice: Notice) -> Option<(leasehold::ClaimId, Ending)> {
+    pub fn from_notice(notice: Notice) -> Option<(leasehold::ClaimId, Ending)> {
         match notice {
             Notice::Revoked(claim) => Some((claim, ClaimEnd::Revoked.into())),
-            Notice::Abandoned(claim) => Some((claim, ClaimEnd::Lost.by(EndCause::Crashed))),
-            Notice::Lost(claim) => Some((claim, ClaimEnd::Lost.by(EndCause::Reported))),
+            Notice::Abandoned(claim) => Some((claim, ClaimEnd::Lost.due_to(EndCause::Crashed))),
+            Notice::Lost(claim) => Some((claim, ClaimEnd::Lost.due_to(EndCause::Reported))),
             _ => None,
         }
     }
 
     /// Returns the ending of a hold that disappeared during `window`.
-    pub(super) fn of(hold: &SeenClaim, interval: Interval) -> Ending {
-        let inferred = Ending::inferred(hold, interval);
+    pub(super) fn determine(hold: &TrackedClaim, window: PollWindow) -> Ending {
+        let inferred = Ending::infer(hold, window);
         // A holder's report does not say why it lost the lock.
-        let tells_more = |known: &Ending| {
+        let is_more_specific = |known: &Ending| {
             known.cause != Some(EndCause::Reported) || inferred.end != ClaimEnd::Lost
         };
-        hold.ending.filter(tells_more).unwrap_or(inferred)
+        hold.ending.filter(is_more_specific).unwrap_or(inferred)
     }
 
-    fn inferred(hold: &SeenClaim, interval: Interval) -> Ending {
-        let is_young = interval.is_busy && hold.answered.saturating_sub(hold.began) < YOUNG;
+    fn infer(hold: &TrackedClaim, window: PollWindow) -> Ending {
+        let is_young = window.is_busy && hold.last_seen.saturating_sub(hold.began) < YOUNG_HOLD_AGE;
         let probably_lost = if is_young { ClaimEnd::Unknown } else { ClaimEnd::Lost };
-        let may_have_expired = hold.valid_until.is_some_and(|end| end <= interval.when.answered);
-        let outage = interval
-            .recovered
-            .filter(|&recovered| hold.began < recovered && hold.answered < recovered + AFTERMATH);
-        match (hold.info.state, interval.wiped) {
+        let may_have_expired = hold.valid_until.is_some_and(|end| end <= window.time.received);
+        let outage = window
+            .recovered_at
+            .filter(|&at| hold.began < at && hold.last_seen < at + RECOVERY_PERIOD);
+        match (hold.info.state, window.data_loss) {
             (ClaimState::Cooldown, _) => ClaimEnd::Released.into(),
-            (ClaimState::Unreachable, _) => ClaimEnd::Unknown.by(EndCause::Outage),
-            (_, Some(ClaimEnd::Lost)) => probably_lost.by(EndCause::DataLoss),
-            _ if outage.is_some() && may_have_expired => probably_lost.by(EndCause::Outage),
-            _ if outage.is_some() => ClaimEnd::Unknown.by(EndCause::Outage),
+            (ClaimState::Unreachable, _) => ClaimEnd::Unknown.due_to(EndCause::Outage),
+            (_, Some(ClaimEnd::Lost)) => probably_lost.due_to(EndCause::DataLoss),
+            _ if outage.is_some() && may_have_expired => probably_lost.due_to(EndCause::Outage),
+            _ if outage.is_some() => ClaimEnd::Unknown.due_to(EndCause::Outage),
             _ if may_have_expired && hold.has_missed_renewal() => {
-                ClaimEnd::Lost.by(EndCause::Expired)
+                ClaimEnd::Lost.due_to(EndCause::Expired)
             }
-            (_, Some(end)) => end.by(EndCause::DataLoss),
+            (_, Some(end)) => end.due_to(EndCause::DataLoss),
             _ if may_have_expired => ClaimEnd::Unknown.into(),
             _ => ClaimEnd::Released.into(),
         }
@@ -136,27 +136,28 @@ impl Ending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
-    use crate::monitor::{History, Snapshot};
+    use crate::monitor::fixtures::{claim, lock_with, snapshot};
+    use crate::monitor::{Snapshot, Tracker};
     use leasehold::{ClaimId, ClaimInfo};
 
     /// Returns a snapshot with one lock and one client per hold. Times are in seconds.
-    fn look(second: u64, holds: impl IntoIterator<Item = u64>, left: u64) -> Snapshot {
-        let lock = |at: u64| lock_of(&at.to_string(), vec![claim(at, 1, [0, left * 1000])], vec![]);
-        let all = holds.into_iter().map(lock).collect();
-        Snapshot { generation: Some("first".into()), ..snapshot(second * 1000, all) }
+    fn poll(second: u64, holds: impl IntoIterator<Item = u64>, left: u64) -> Snapshot {
+        let lock =
+            |id: u64| lock_with(&id.to_string(), vec![claim(id, 1, [0, left * 1000])], vec![]);
+        let locks = holds.into_iter().map(lock).collect();
+        Snapshot { generation: Some("first".into()), ..snapshot(second * 1000, locks) }
     }
 
     /// Returns the endings that the last snapshot shows. `None` is a failed poll.
-    fn endings<const N: usize>(looks: [Option<Snapshot>; N]) -> Vec<Ending> {
-        let (mut history, mut ended) = (History::new(Duration::from_secs(1)), Vec::new());
-        for look in looks {
-            match look {
-                Some(snapshot) => ended = history.absorb(&snapshot),
-                None => history.fail(),
+    fn endings<const N: usize>(polls: [Option<Snapshot>; N]) -> Vec<Ending> {
+        let (mut tracker, mut ended) = (Tracker::new(Duration::from_secs(1)), Vec::new());
+        for poll in polls {
+            match poll {
+                Some(snapshot) => ended = tracker.update(&snapshot),
+                None => tracker.on_failure(),
             }
         }
-        ended.iter().map(|one| one.ending).collect()
+        ended.iter().map(|claim| claim.ending).collect()
     }
 
     fn flushed(snapshot: Snapshot) -> Option<Snapshot> {
@@ -164,84 +165,84 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_is_released_only_if_its_lease_cannot_have_expired() {
-        let after = |second| endings([Some(look(0, [1], 9)), Some(look(second, [], 0))]);
+    fn hold_is_released_only_if_lease_cannot_have_expired() {
+        let after = |second| endings([Some(poll(0, [1], 9)), Some(poll(second, [], 0))]);
 
         assert_eq!(after(8), [ClaimEnd::Released.into()]);
         assert_eq!(after(9), [ClaimEnd::Unknown.into()]);
     }
 
     #[test]
-    fn a_hold_is_lost_in_an_outage_that_outlasts_its_lease() {
-        let after = |second| endings([Some(look(0, [1], 9)), None, Some(look(second, [], 0))]);
+    fn hold_is_lost_if_outage_outlasts_lease() {
+        let after = |second| endings([Some(poll(0, [1], 9)), None, Some(poll(second, [], 0))]);
 
-        assert_eq!(after(11), [ClaimEnd::Lost.by(EndCause::Outage)]);
-        assert_eq!(after(7), [ClaimEnd::Unknown.by(EndCause::Outage)]);
+        assert_eq!(after(11), [ClaimEnd::Lost.due_to(EndCause::Outage)]);
+        assert_eq!(after(7), [ClaimEnd::Unknown.due_to(EndCause::Outage)]);
     }
 
     #[test]
-    fn a_hold_that_survives_an_outage_is_released_as_usual() {
-        let [first, back, later] = [0, 5, 9].map(|second| Some(look(second, [1], 9)));
+    fn hold_that_survives_outage_counts_as_released() {
+        let [first, recovered, later] = [0, 5, 9].map(|second| Some(poll(second, [1], 9)));
 
-        let found = endings([first, None, back, later, Some(look(10, [], 0))]);
+        let found = endings([first, None, recovered, later, Some(poll(10, [], 0))]);
 
         assert_eq!(found, [ClaimEnd::Released.into()]);
     }
 
     #[test]
-    fn a_new_generation_is_a_data_loss_unless_a_hold_survives_it() {
-        let after = |holds| endings([Some(look(0, [1, 2], 9)), flushed(look(1, holds, 9))]);
+    fn new_generation_is_data_loss_unless_hold_survives() {
+        let after = |holds| endings([Some(poll(0, [1, 2], 9)), flushed(poll(1, holds, 9))]);
 
-        assert_eq!(after(vec![]), [ClaimEnd::Lost.by(EndCause::DataLoss); 2]);
+        assert_eq!(after(vec![]), [ClaimEnd::Lost.due_to(EndCause::DataLoss); 2]);
         assert_eq!(after(vec![2]), [ClaimEnd::Released.into()]);
     }
 
     #[test]
-    fn the_short_holds_of_a_busy_store_are_released_or_unknown_but_never_lost() {
-        let [first, second] = [0, 1].map(|at| move || Some(look(at, at * 50..at * 50 + 50, 9)));
+    fn short_holds_on_busy_store_never_count_as_lost() {
+        let [first, second] = [0, 1].map(|at| move || Some(poll(at, at * 50..at * 50 + 50, 9)));
 
-        let healthy = endings([first(), second(), Some(look(2, [], 0))]);
-        let wiped = endings([first(), second(), flushed(look(2, [], 0))]);
+        let healthy = endings([first(), second(), Some(poll(2, [], 0))]);
+        let wiped = endings([first(), second(), flushed(poll(2, [], 0))]);
 
         assert_eq!(healthy, [ClaimEnd::Released.into(); 50]);
-        assert_eq!(wiped, [ClaimEnd::Unknown.by(EndCause::DataLoss); 50]);
+        assert_eq!(wiped, [ClaimEnd::Unknown.due_to(EndCause::DataLoss); 50]);
     }
 
     #[test]
-    fn without_a_generation_the_lasting_holds_of_many_clients_do_not_end_at_once() {
+    fn many_holds_vanishing_without_generation_are_unknown() {
         let after = |clients| {
-            let looks = [look(0, 0..clients, 30), look(20, 0..clients, 30), look(21, [], 0)];
-            endings(looks.map(|look| Some(Snapshot { generation: None, ..look })))
+            let polls = [poll(0, 0..clients, 30), poll(20, 0..clients, 30), poll(21, [], 0)];
+            endings(polls.map(|poll| Some(Snapshot { generation: None, ..poll })))
         };
 
-        assert_eq!(after(3), [ClaimEnd::Unknown.by(EndCause::DataLoss); 3]);
+        assert_eq!(after(3), [ClaimEnd::Unknown.due_to(EndCause::DataLoss); 3]);
         assert_eq!(after(2), [ClaimEnd::Released.into(); 2]);
     }
 
     #[test]
-    fn a_notice_tells_how_a_hold_ended() {
+    fn notice_determines_ending() {
         let after = |notice: fn(ClaimId) -> Notice| {
             let notices = vec![(notice(ClaimId::new(1, 1)), ClaimInfo::default())];
-            endings([Some(look(0, [1], 9)), Some(Snapshot { notices, ..look(1, [], 0) })])
+            endings([Some(poll(0, [1], 9)), Some(Snapshot { notices, ..poll(1, [], 0) })])
         };
 
         assert_eq!(after(Notice::Revoked), [ClaimEnd::Revoked.into()]);
-        assert_eq!(after(Notice::Abandoned), [ClaimEnd::Lost.by(EndCause::Crashed)]);
+        assert_eq!(after(Notice::Abandoned), [ClaimEnd::Lost.due_to(EndCause::Crashed)]);
         assert_eq!(after(Notice::Inside), [ClaimEnd::Released.into()]);
     }
 
     #[test]
-    fn a_restart_is_a_data_loss_only_if_the_token_counter_is_gone() {
-        let of =
-            |generation: &str, look| Some(Snapshot { generation: Some(generation.into()), ..look });
-        let first = || of("1run_id:a", look(0, [1], 9));
-        let after = |generation| endings([first(), of(generation, look(1, [], 0))]);
-        let lost = [ClaimEnd::Lost.by(EndCause::DataLoss)];
+    fn restart_is_data_loss_only_if_token_counter_is_gone() {
+        let with_generation =
+            |generation: &str, poll| Some(Snapshot { generation: Some(generation.into()), ..poll });
+        let first = || with_generation("1run_id:a", poll(0, [1], 9));
+        let after = |generation| endings([first(), with_generation(generation, poll(1, [], 0))]);
+        let lost = [ClaimEnd::Lost.due_to(EndCause::DataLoss)];
 
-        assert_eq!(after("1run_id:b"), [ClaimEnd::Unknown.by(EndCause::DataLoss)]);
+        assert_eq!(after("1run_id:b"), [ClaimEnd::Unknown.due_to(EndCause::DataLoss)]);
         assert_eq!(after("0run_id:b"), lost);
         assert_eq!(after("1run_id:acmdstat_flushall:calls=1"), lost);
-        let long_outage = endings([first(), None, of("1run_id:b", look(37, [], 0))]);
-        assert_eq!(long_outage, [ClaimEnd::Lost.by(EndCause::Outage)]);
+        let long_outage = endings([first(), None, with_generation("1run_id:b", poll(37, [], 0))]);
+        assert_eq!(long_outage, [ClaimEnd::Lost.due_to(EndCause::Outage)]);
     }
 }

@@ -25,41 +25,41 @@ impl Filter<'_> {
         mut holders: impl Iterator<Item = &'a ClaimInfo>,
     ) -> bool {
         if let Some(pattern) = self.pattern {
-            return matches(pattern, name);
+            return glob_match(pattern, name);
         }
-        let is_in = |text: &str| text.to_lowercase().contains(&self.text);
+        let contains = |text: &str| text.to_lowercase().contains(&self.text);
         self.text.is_empty()
-            || is_in(name)
-            || holders.any(|holder| is_in(&view::client_text(holder)))
+            || contains(name)
+            || holders.any(|holder| contains(&view::client_text(holder)))
     }
 }
 
 /// Returns true if the whole `name` matches: `*` stands for any text, `?` for one character.
-pub fn matches(pattern: &str, name: &str) -> bool {
+pub fn glob_match(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) =
         (pattern.chars().collect(), name.chars().collect());
-    let (mut at, mut seen) = (0, 0);
+    let (mut pat_pos, mut name_pos) = (0, 0);
     // The last star, and where its match ends. Only this star ever needs backtracking.
     let mut star = None;
-    while seen < name.len() {
-        match pattern.get(at) {
+    while name_pos < name.len() {
+        match pattern.get(pat_pos) {
             Some('*') => {
-                star = Some((at, seen));
-                at += 1;
+                star = Some((pat_pos, name_pos));
+                pat_pos += 1;
             }
-            Some(&wanted) if wanted == '?' || wanted == name[seen] => {
-                (at, seen) = (at + 1, seen + 1)
+            Some(&next) if next == '?' || next == name[name_pos] => {
+                (pat_pos, name_pos) = (pat_pos + 1, name_pos + 1)
             }
             _ => match star {
-                Some((place, from)) => {
-                    star = Some((place, from + 1));
-                    (at, seen) = (place + 1, from + 1);
+                Some((star_pos, from)) => {
+                    star = Some((star_pos, from + 1));
+                    (pat_pos, name_pos) = (star_pos + 1, from + 1);
                 }
                 None => return false,
             },
         }
     }
-    pattern[at..].iter().all(|&rest| rest == '*')
+    pattern[pat_pos..].iter().all(|&rest| rest == '*')
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_is_any_text_and_a_question_mark_one_character() {
+    fn star_matches_any_text_and_question_mark_one_char() {
         for (pattern, name) in [
             ("*", ""),
             ("a*", "a"),
@@ -76,12 +76,12 @@ mod tests {
             ("*a*b*", "xaybz"),
             ("**", "x"),
         ] {
-            assert!(matches(pattern, name), "{pattern} {name}");
+            assert!(glob_match(pattern, name), "{pattern} {name}");
         }
         for (pattern, name) in
             [("", "a"), ("a", "ab"), ("?", ""), ("a*b", "abc"), ("*a*b*", "ba"), ("a", "A")]
         {
-            assert!(!matches(pattern, name), "{pattern} {name}");
+            assert!(!glob_match(pattern, name), "{pattern} {name}");
         }
     }
 }

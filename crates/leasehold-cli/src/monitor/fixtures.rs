@@ -1,13 +1,13 @@
 //! Snapshots for tests.
 
-use super::look::{Snapshot, SnapshotTime};
+use super::snapshot::{PollTime, Snapshot};
 use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName, Usage};
 use std::time::Duration;
 
 /// Returns a snapshot that took no time, at this millisecond.
-pub fn snapshot(ms: u64, all: Vec<Inspection>) -> Snapshot {
-    let [requested, answered] = [Duration::from_millis(ms); 2];
-    Snapshot { when: SnapshotTime { requested, answered }, all, ..Snapshot::default() }
+pub fn snapshot(ms: u64, locks: Vec<Inspection>) -> Snapshot {
+    let [requested, received] = [Duration::from_millis(ms); 2];
+    Snapshot { time: PollTime { requested, received }, locks, ..Snapshot::default() }
 }
 
 /// Returns a claim with this age and remaining lease, in milliseconds. Zero means unknown.
@@ -27,7 +27,7 @@ pub fn usage(at_ms: u64, holds: u64) -> Option<Usage> {
     Some(usage)
 }
 
-pub fn lock_of(name: &str, holders: Vec<ClaimInfo>, waiters: Vec<ClaimInfo>) -> Inspection {
+pub fn lock_with(name: &str, holders: Vec<ClaimInfo>, waiters: Vec<ClaimInfo>) -> Inspection {
     let mut lock = Inspection::free(ResourceName::new(name).expect("the name is legal"));
     (lock.holders, lock.waiters) = (holders, waiters);
     lock

@@ -5,14 +5,14 @@ mod ending;
 mod filter;
 #[cfg(test)]
 pub mod fixtures;
-mod history;
-mod lock_history;
-mod look;
+mod lock_tracker;
 mod reports;
+mod snapshot;
+mod tracker;
 
-pub use claims::{ClaimRole, EndedClaim, SeenClaim};
+pub use claims::{ClaimRole, EndedClaim, TrackedClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
-pub use filter::{Filter, matches};
-pub use history::History;
-pub use lock_history::LockHistory;
-pub use look::{Progress, Snapshot, SnapshotTime, look};
+pub use filter::{Filter, glob_match};
+pub use lock_tracker::LockTracker;
+pub use snapshot::{PollTime, Progress, Snapshot, poll_store};
+pub use tracker::Tracker;

@@ -1,7 +1,7 @@
 //! Sends random commands to the engine and to [`leasehold_core::Table`], and compares the replies.
 
 use super::Store;
-use super::actor::{Actor, Attempt, claims, fresh_name, no_residue};
+use super::test_client::{Attempt, TestClient, assert_clean, states, unique_name};
 use crate::engine::{ClaimState, Event};
 use leasehold_core::table::{ClaimRequest, ClaimView, HoldState, Outcome, RenewRequest, Table};
 use leasehold_core::{
@@ -15,14 +15,14 @@ use std::time::Duration;
 /// Three random walks of 300 commands. The environment variable `LEASEHOLD_SEED` sets the first
 /// one's seed.
 pub async fn random_commands_are_answered_as_by_the_reference(store: &dyn Store) {
-    let asked_for = std::env::var("LEASEHOLD_SEED").ok().map(|seed| read_seed(&seed));
-    let first = asked_for.unwrap_or_else(|| store.world().random());
-    for turn in 0..3 {
-        differential(store, first.wrapping_add(turn), 300).await;
+    let from_env = std::env::var("LEASEHOLD_SEED").ok().map(|seed| parse_seed(&seed));
+    let first = from_env.unwrap_or_else(|| store.world().random());
+    for round in 0..3 {
+        differential(store, first.wrapping_add(round), 300).await;
     }
 }
 
-fn read_seed(text: &str) -> u64 {
+fn parse_seed(text: &str) -> u64 {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     u64::from_str_radix(digits, 16)
         .unwrap_or_else(|_| panic!("LEASEHOLD_SEED must be hexadecimal, got {text:?}"))
@@ -36,54 +36,54 @@ fn read_seed(text: &str) -> u64 {
 /// If a reply differs from the reference. The seed is on stderr, to repeat the same commands.
 pub async fn differential(store: &dyn Store, seed: u64, steps: usize) {
     eprintln!("differential: {steps} steps; reproduce with LEASEHOLD_SEED={seed:#x}");
-    let mut twin = Twin::new(store, seed).await;
+    let mut harness = Harness::new(store, seed).await;
     for _ in 0..steps {
-        twin.step().await;
+        harness.step().await;
     }
-    twin.end(store).await;
+    harness.finish(store).await;
 }
 
 /// The engine and the reference side by side.
 #[derive(Default)]
-struct Twin {
-    dice: Dice,
+struct Harness {
+    rng: SplitMix,
     step: u32,
-    actors: Vec<Actor>,
+    clients: Vec<TestClient>,
     resources: Vec<(ResourceName, u32)>,
-    attempts: Vec<Known>,
+    attempts: Vec<AttemptState>,
     table: Table,
     /// The engine's last token of each claim.
     tokens: BTreeMap<ClaimId, Token>,
     granted: BTreeSet<(ClaimId, Token)>,
     /// The last token per resource, or under `None` if the engine has one order for all resources.
-    last: BTreeMap<Option<ResourceName>, Token>,
+    last_token: BTreeMap<Option<ResourceName>, Token>,
 }
 
-struct Known {
+struct AttemptState {
     attempt: Attempt,
-    actor: usize,
+    client: usize,
     /// Released, or withdrawn by an operator: its client never claims with this id again.
-    over: bool,
+    is_done: bool,
 }
 
-impl Twin {
-    async fn new(store: &dyn Store, seed: u64) -> Twin {
-        let mut actors = Vec::new();
+impl Harness {
+    async fn new(store: &dyn Store, seed: u64) -> Harness {
+        let mut clients = Vec::new();
         for _ in 0..3 {
-            actors.push(Actor::join(store).await);
+            clients.push(TestClient::new(store).await);
         }
-        let permits = actors[0].capabilities().permits;
+        let permits = clients[0].capabilities().permits;
         let resources =
-            vec![(fresh_name(store), 1), (fresh_name(store), if permits { 4 } else { 1 })];
-        let (dice, table) = (Dice(seed), Table::new(0));
-        Twin { dice, actors, resources, table, ..Twin::default() }
+            vec![(unique_name(store), 1), (unique_name(store), if permits { 4 } else { 1 })];
+        let (rng, table) = (SplitMix(seed), Table::new(0));
+        Harness { rng, clients, resources, table, ..Harness::default() }
     }
 
     async fn step(&mut self) {
         self.step += 1;
-        match self.dice.below(100) {
-            0..30 => self.claim_afresh().await,
-            30..45 => self.claim_again().await,
+        match self.rng.below(100) {
+            0..30 => self.new_claim().await,
+            30..45 => self.repeat_claim().await,
             45..55 => self.renew().await,
             55..80 => self.release(ReleaseMode::Own { keep: Duration::ZERO }).await,
             80..83 => self.release(ReleaseMode::Own { keep: terms().ttl }).await,
@@ -93,60 +93,60 @@ impl Twin {
         }
     }
 
-    async fn claim_afresh(&mut self) {
-        let actor = self.dice.below(self.actors.len());
-        let (resource, capacity) = &self.resources[self.dice.below(self.resources.len())];
-        let permits = 1 + self.dice.below(*capacity as usize) as u32;
+    async fn new_claim(&mut self) {
+        let client = self.rng.below(self.clients.len());
+        let (resource, capacity) = &self.resources[self.rng.below(self.resources.len())];
+        let permits = 1 + self.rng.below(*capacity as usize) as u32;
         let attempt =
-            self.actors[actor].attempt(resource).with(terms()).wanting(permits, *capacity);
-        self.attempts.push(Known { attempt, actor, over: false });
+            self.clients[client].attempt(resource).with(terms()).permits(permits, *capacity);
+        self.attempts.push(AttemptState { attempt, client, is_done: false });
         self.claim(self.attempts.len() - 1).await;
     }
 
-    async fn claim_again(&mut self) {
-        if let Some(at) = self.pick()
-            && !self.attempts[at].over
+    async fn repeat_claim(&mut self) {
+        if let Some(idx) = self.pick_attempt()
+            && !self.attempts[idx].is_done
         {
-            self.claim(at).await;
+            self.claim(idx).await;
         }
     }
 
-    async fn claim(&mut self, at: usize) {
-        let wait = self.dice.below(4) > 0 && self.actors[0].capabilities().hand_off;
-        let reply = self.attempts[at].attempt.ask(wait).await;
-        let told = self.reference_claim(at, wait);
-        match (reply, told.reply) {
+    async fn claim(&mut self, idx: usize) {
+        let wait = self.rng.below(4) > 0 && self.clients[0].capabilities().hand_off;
+        let reply = self.attempts[idx].attempt.send_claim(wait).await;
+        let outcome = self.reference_claim(idx, wait);
+        match (reply, outcome.reply) {
             (ClaimReply::Granted(grant), ClaimReply::Granted(reference)) => {
-                self.same_grant(grant, reference)
+                self.check_grant(grant, reference)
             }
-            (ClaimReply::Queued(by), ClaimReply::Queued(reference))
-            | (ClaimReply::Busy(by), ClaimReply::Busy(reference)) => {
-                self.same_rival(at, by, reference)
+            (ClaimReply::Queued(blocker), ClaimReply::Queued(reference))
+            | (ClaimReply::Busy(blocker), ClaimReply::Busy(reference)) => {
+                self.check_blocker(idx, blocker, reference)
             }
             (ClaimReply::Stale, ClaimReply::Stale) => {}
-            (reply, reference) => self.differ(at, "claim", &reply, &reference),
+            (reply, reference) => self.mismatch(idx, "claim", &reply, &reference),
         }
-        self.hear(told).await;
+        self.expect_grants(outcome).await;
     }
 
-    fn reference_claim(&mut self, at: usize, wait: bool) -> Outcome<ClaimReply> {
-        let (now, attempt) = (self.now(), &self.attempts[at].attempt);
+    fn reference_claim(&mut self, idx: usize, wait: bool) -> Outcome<ClaimReply> {
+        let (now, attempt) = (self.now(), &self.attempts[idx].attempt);
         let ask = ClaimOptions {
-            no: attempt.last_ask(),
-            first: attempt.last_ask() == ReqNo(1),
+            no: attempt.last_request(),
+            first: attempt.last_request() == ReqNo(1),
             wait,
             spare: 0,
         };
-        let wish =
+        let request =
             ClaimRequest { claim: attempt.claim, want: attempt.want, terms: attempt.terms, ask };
-        self.table.claim(now, &attempt.resource, &wish).expect("the reference rejects no claim")
+        self.table.claim(now, &attempt.resource, &request).expect("the reference rejects no claim")
     }
 
     async fn renew(&mut self) {
-        let Some(at) = self.pick() else { return };
+        let Some(idx) = self.pick_attempt() else { return };
         let now = self.now();
-        let attempt = &self.attempts[at].attempt;
-        let upkeep = RenewRequest {
+        let attempt = &self.attempts[idx].attempt;
+        let request = RenewRequest {
             claim: attempt.claim,
             want: attempt.want,
             terms: attempt.terms,
@@ -154,72 +154,72 @@ impl Twin {
             tokens: 0,
         };
         let reply = attempt.renew().await;
-        let told = self.table.renew(now, &attempt.resource, &upkeep);
-        match (reply, told.reply) {
+        let outcome = self.table.renew(now, &attempt.resource, &request);
+        match (reply, outcome.reply) {
             // A store that is not sure may report waiters where there are none.
             (RenewReply::Renewed(renewed), RenewReply::Renewed(reference))
                 if renewed.bound == reference.bound
                     && renewed.others_wait >= reference.others_wait => {}
             (RenewReply::Lost, RenewReply::Lost) => {}
-            (reply, reference) => self.differ(at, "renewal", &reply, &reference),
+            (reply, reference) => self.mismatch(idx, "renewal", &reply, &reference),
         }
-        self.hear(told).await;
+        self.expect_grants(outcome).await;
     }
 
-    async fn release(&mut self, manner: ReleaseMode) {
-        if let Some(at) = self.pick() {
-            self.release_of(at, manner).await;
+    async fn release(&mut self, mode: ReleaseMode) {
+        if let Some(idx) = self.pick_attempt() {
+            self.release_at(idx, mode).await;
         }
     }
 
-    async fn release_of(&mut self, at: usize, manner: ReleaseMode) {
+    async fn release_at(&mut self, idx: usize, mode: ReleaseMode) {
         let now = self.now();
-        let by_owner = matches!(manner, ReleaseMode::Own { .. });
-        let by =
-            if by_owner { self.attempts[at].actor } else { self.dice.below(self.actors.len()) };
-        let attempt = self.attempts[at].attempt.seen_by(&self.actors[by]);
+        let by_owner = matches!(mode, ReleaseMode::Own { .. });
+        let sender =
+            if by_owner { self.attempts[idx].client } else { self.rng.below(self.clients.len()) };
+        let attempt = self.attempts[idx].attempt.via(&self.clients[sender]);
         let before = self.table.inspect(now, &attempt.resource);
-        let waited = before.waiters.iter().any(|seat| seat.claim == attempt.claim);
+        let waited = before.waiters.iter().any(|it| it.claim == attempt.claim);
         let held = before
             .holders
             .iter()
-            .any(|seat| seat.claim == attempt.claim && seat.standing == HoldState::Live);
-        let reply = attempt.release(manner).await;
-        let told = self.table.release(now, &attempt.resource, attempt.claim, manner);
-        match (reply, told.reply) {
-            (ReleaseReply::Taken(by), ReleaseReply::Taken(reference)) => {
-                self.same_rival(at, by, reference)
+            .any(|it| it.claim == attempt.claim && it.standing == HoldState::Live);
+        let reply = attempt.release(mode).await;
+        let outcome = self.table.release(now, &attempt.resource, attempt.claim, mode);
+        match (reply, outcome.reply) {
+            (ReleaseReply::Taken(blocker), ReleaseReply::Taken(reference)) => {
+                self.check_blocker(idx, blocker, reference)
             }
             // A store may remember claims that the reference forgets.
             (ReleaseReply::Released, ReleaseReply::Absent | ReleaseReply::Taken(_))
-                if self.attempts[at].over => {}
+                if self.attempts[idx].is_done => {}
             (reply, reference) if reply == reference => {}
-            (reply, reference) => self.differ(at, "release", &reply, &reference),
+            (reply, reference) => self.mismatch(idx, "release", &reply, &reference),
         }
         // The client of a revoked hold may still repeat its claim, which is then not granted.
-        self.attempts[at].over |= by_owner || matches!(manner, ReleaseMode::RevokeNow) || waited;
+        self.attempts[idx].is_done |= by_owner || matches!(mode, ReleaseMode::RevokeNow) || waited;
         if held && !by_owner {
-            let claim = self.attempts[at].attempt.claim;
-            self.hear_revoked(claim).await;
+            let claim = self.attempts[idx].attempt.claim;
+            self.expect_revoked(claim).await;
         }
-        self.hear(told).await;
+        self.expect_grants(outcome).await;
     }
 
     async fn inspect(&mut self) {
-        let which = self.dice.below(self.resources.len());
-        let by = self.dice.below(self.actors.len());
-        self.same_view(which, by).await;
+        let lock = self.rng.below(self.resources.len());
+        let client = self.rng.below(self.clients.len());
+        self.check_view(lock, client).await;
     }
 
-    async fn same_view(&mut self, which: usize, by: usize) {
+    async fn check_view(&mut self, lock: usize, client: usize) {
         let now = self.now();
-        let resource = &self.resources[which].0;
-        let shown = self.actors[by].inspect(resource).await;
+        let resource = &self.resources[lock].0;
+        let actual = self.clients[client].inspect(resource).await;
         let view = self.table.inspect(now, resource);
         // Holders of several permits have no order among themselves.
-        let set = |parties: Vec<_>| parties.into_iter().collect::<BTreeMap<Option<ClaimId>, _>>();
-        let (holders, reference) = (set(claims(&shown.holders)), set(standings(&view.holders)));
-        let waiters = (claims(&shown.waiters), standings(&view.waiters));
+        let map = |claims: Vec<_>| claims.into_iter().collect::<BTreeMap<Option<ClaimId>, _>>();
+        let (holders, reference) = (map(states(&actual.holders)), map(view_states(&view.holders)));
+        let waiters = (states(&actual.waiters), view_states(&view.waiters));
         let step = self.step;
         assert_eq!(
             holders, reference,
@@ -229,40 +229,41 @@ impl Twin {
             waiters.0, waiters.1,
             "step {step}: the waiters of {resource:?}, by the engine and by the reference"
         );
-        for party in &shown.holders {
-            let known = party.claim.and_then(|claim| self.tokens.get(&claim));
-            let same = party.token.zip(known).is_none_or(|(shown, known)| shown == *known);
+        for holder in &actual.holders {
+            let last = holder.claim.and_then(|claim| self.tokens.get(&claim));
+            let is_last = holder.token.zip(last).is_none_or(|(shown, last)| shown == *last);
             // Redis keeps the token in its client's registry, which is written a little later.
-            let lags = matches!(self.actors[0].capabilities().name, "redis" | "redlock");
-            let is_own = party.claim.zip(party.token).is_some_and(|it| self.granted.contains(&it));
+            let lags = matches!(self.clients[0].capabilities().name, "redis" | "redlock");
+            let is_own =
+                holder.claim.zip(holder.token).is_some_and(|it| self.granted.contains(&it));
             assert!(
-                same || lags && is_own,
-                "step {step}: the token shown must be the last one, {known:?}: {party:?}"
+                is_last || lags && is_own,
+                "step {step}: the token shown must be the last one, {last:?}: {holder:?}"
             );
         }
     }
 
     /// Expects the engine to make each grant that the reference made to another claim.
-    async fn hear<R>(&mut self, told: Outcome<R>) {
-        for reference in told.grants {
+    async fn expect_grants<R>(&mut self, outcome: Outcome<R>) {
+        for reference in outcome.grants {
             // Without a push, the token stays unknown until the claim's next request.
             self.tokens.remove(&reference.claim);
-            if self.actors[0].capabilities().push {
-                let actor = self.known(reference.claim).actor;
-                let grant = self.actors[actor].hear_grant(reference.claim).await;
-                self.same_grant(grant, reference);
+            if self.clients[0].capabilities().push {
+                let client = self.state_of(reference.claim).client;
+                let grant = self.clients[client].recv_grant(reference.claim).await;
+                self.check_grant(grant, reference);
             }
         }
     }
 
-    async fn hear_revoked(&mut self, claim: ClaimId) {
-        if self.actors[0].capabilities().push {
-            let actor = self.known(claim).actor;
-            self.actors[actor].hear_revoked(claim).await;
+    async fn expect_revoked(&mut self, claim: ClaimId) {
+        if self.clients[0].capabilities().push {
+            let client = self.state_of(claim).client;
+            self.clients[client].recv_revoked(claim).await;
         }
     }
 
-    fn same_grant(&mut self, grant: Grant, reference: Grant) {
+    fn check_grant(&mut self, grant: Grant, reference: Grant) {
         let step = self.step;
         assert_eq!(grant.claim, reference.claim, "step {step}: the granted claim");
         assert_eq!(
@@ -270,9 +271,9 @@ impl Twin {
             "step {step}: how long the grant to {:?} lasts",
             grant.claim
         );
-        let resource = self.known(grant.claim).attempt.resource.clone();
-        let one_order = self.actors[0].capabilities().one_token_order;
-        let last = self.last.insert((!one_order).then_some(resource), grant.token);
+        let resource = self.state_of(grant.claim).attempt.resource.clone();
+        let is_global = self.clients[0].capabilities().one_token_order;
+        let last = self.last_token.insert((!is_global).then_some(resource), grant.token);
         assert!(
             Some(grant.token) > last,
             "step {step}: token {} is not larger than {last:?}",
@@ -282,41 +283,41 @@ impl Twin {
         self.granted.insert((grant.claim, grant.token));
     }
 
-    fn same_rival(&self, at: usize, engine: Blocker, reference: Blocker) {
+    fn check_blocker(&self, idx: usize, engine: Blocker, reference: Blocker) {
         // The engine may name any of several holders, or none.
-        let alone = self.attempts[at].attempt.want.capacity() == 1;
-        if alone && engine.by.is_some() && engine.by != reference.by {
-            self.differ(at, "blocker", &engine.by, &reference.by);
+        let is_mutex = self.attempts[idx].attempt.want.capacity() == 1;
+        if is_mutex && engine.by.is_some() && engine.by != reference.by {
+            self.mismatch(idx, "blocker", &engine.by, &reference.by);
         }
     }
 
-    fn differ(&self, at: usize, what: &str, engine: &dyn Debug, reference: &dyn Debug) -> ! {
-        let Attempt { claim, resource, .. } = &self.attempts[at].attempt;
+    fn mismatch(&self, idx: usize, label: &str, engine: &dyn Debug, reference: &dyn Debug) -> ! {
+        let Attempt { claim, resource, .. } = &self.attempts[idx].attempt;
         let step = self.step;
         panic!(
-            "step {step}: the {what} of {claim} on {resource:?} is {engine:?} by the engine, {reference:?} by the reference"
+            "step {step}: the {label} of {claim} on {resource:?} is {engine:?} by the engine, {reference:?} by the reference"
         )
     }
 
-    fn known(&self, claim: ClaimId) -> &Known {
-        let known = self.attempts.iter().find(|known| known.attempt.claim == claim);
-        known.expect("only attempts of the walk are granted")
+    fn state_of(&self, claim: ClaimId) -> &AttemptState {
+        let state = self.attempts.iter().find(|state| state.attempt.claim == claim);
+        state.expect("only attempts of the walk are granted")
     }
 
     /// Usually picks an attempt that holds or waits, otherwise one of the latest.
-    fn pick(&mut self) -> Option<usize> {
+    fn pick_attempt(&mut self) -> Option<usize> {
         let views =
             self.resources.iter().map(|(resource, _)| self.table.inspect(self.now(), resource));
         let present: Vec<ClaimId> = views
             .flat_map(|view| view.holders.into_iter().chain(view.waiters))
-            .map(|seat| seat.claim)
+            .map(|it| it.claim)
             .collect();
-        if !present.is_empty() && self.dice.below(4) > 0 {
-            let claim = present[self.dice.below(present.len())];
-            return self.attempts.iter().position(|known| known.attempt.claim == claim);
+        if !present.is_empty() && self.rng.below(4) > 0 {
+            let claim = present[self.rng.below(present.len())];
+            return self.attempts.iter().position(|state| state.attempt.claim == claim);
         }
         let recent = self.attempts.len().min(10);
-        (recent > 0).then(|| self.attempts.len() - 1 - self.dice.below(recent))
+        (recent > 0).then(|| self.attempts.len() - 1 - self.rng.below(recent))
     }
 
     /// The reference's clock advances by only 1 ns per step.
@@ -325,21 +326,21 @@ impl Twin {
     }
 
     /// Revokes every claim, in order, and checks that nothing is left in the store.
-    async fn end(mut self, store: &dyn Store) {
-        for (which, by) in [(0, 1), (1, 2)] {
-            self.same_view(which, by).await;
+    async fn finish(mut self, store: &dyn Store) {
+        for (lock, client) in [(0, 1), (1, 2)] {
+            self.check_view(lock, client).await;
         }
-        for at in 0..self.attempts.len() {
+        for idx in 0..self.attempts.len() {
             self.step += 1;
-            self.release_of(at, ReleaseMode::RevokeNow).await;
+            self.release_at(idx, ReleaseMode::RevokeNow).await;
         }
         assert!(self.table.is_empty(), "the reference must end up empty");
         for (resource, _) in &self.resources {
-            no_residue(store, &self.actors[0], resource).await;
+            assert_clean(store, &self.clients[0], resource).await;
         }
-        for actor in &mut self.actors {
-            for notice in actor.left_over() {
-                if let Event::Granted(Grant { claim, token, .. }) = notice {
+        for client in &mut self.clients {
+            for event in client.drain_events() {
+                if let Event::Granted(Grant { claim, token, .. }) = event {
                     assert!(
                         self.granted.contains(&(claim, token)),
                         "the engine pushed an unexpected grant: {claim} {token}"
@@ -361,21 +362,21 @@ fn terms() -> LeaseTerms {
     }
 }
 
-fn standings(seats: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
-    let state = |standing| match standing {
+fn view_states(views: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
+    let state = |hold_state| match hold_state {
         HoldState::Live => ClaimState::Live,
         HoldState::Detached => ClaimState::Detached,
         HoldState::Cooldown => ClaimState::Cooldown,
         HoldState::Revoked => ClaimState::Revoked,
     };
-    seats.iter().map(|seat| (Some(seat.claim), state(seat.standing))).collect()
+    views.iter().map(|it| (Some(it.claim), state(it.standing))).collect()
 }
 
 /// SplitMix64: the same numbers for the same seed, on every platform and in every version.
 #[derive(Default)]
-struct Dice(u64);
+struct SplitMix(u64);
 
-impl Dice {
+impl SplitMix {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -1,115 +1,115 @@
 //! Exclusion: one holder at a time, and the other claims are busy or queued.
 
 use super::Store;
-use super::actor::{Actor, fresh_name, no_residue};
+use super::test_client::{TestClient, assert_clean, unique_name};
 use futures_util::future::join_all;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A claim for a free resource is granted at once, and leaves nothing behind after its release.
 pub async fn a_free_resource_is_granted(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    let resource = fresh_name(store);
-    let attempt = actor.holder(&resource).await;
-    attempt.renewed().await;
-    attempt.released().await;
-    no_residue(store, &actor, &resource).await;
+    let client = TestClient::new(store).await;
+    let resource = unique_name(store);
+    let attempt = client.acquire(&resource).await;
+    attempt.expect_renewed().await;
+    attempt.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A claim with `wait: false` on a held resource is busy and is not queued. It may name the holder.
 pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    let resource = fresh_name(store);
-    let holder = first.holder(&resource).await;
-    let mut tries = second.attempt(&resource);
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let resource = unique_name(store);
+    let holder = first.acquire(&resource).await;
+    let mut contender = second.attempt(&resource);
     for _ in 0..2 {
-        let contention = tries.busy().await;
+        let blocker = contender.expect_busy().await;
         assert!(
-            contention.by.is_none_or(|by| by == holder.claim),
+            blocker.by.is_none_or(|by| by == holder.claim),
             "the blocker must be the holder, got {:?}",
-            contention.by
+            blocker.by
         );
-        let left = contention.lease_left.unwrap_or_default();
-        assert!(left <= holder.terms.ttl, "the lease must not exceed its TTL: {left:?}");
+        let lease = blocker.lease_left.unwrap_or_default();
+        assert!(lease <= holder.terms.ttl, "the lease must not exceed its TTL: {lease:?}");
     }
-    let shown = first.inspect(&resource).await;
-    assert!(shown.waiters.is_empty(), "a busy claim must not be queued: {shown:?}");
-    holder.released().await;
-    no_residue(store, &first, &resource).await;
-    tries.granted().await;
-    tries.released().await;
+    let inspection = first.inspect(&resource).await;
+    assert!(inspection.waiters.is_empty(), "a busy claim must not be queued: {inspection:?}");
+    holder.expect_released().await;
+    assert_clean(store, &first, &resource).await;
+    contender.expect_granted().await;
+    contender.expect_released().await;
 }
 
 /// A claim with `wait: true` on a held resource is queued, and granted after the release.
 pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
-    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
-    let second = Actor::join(store).await;
-    let resource = fresh_name(store);
-    let holder = first.holder(&resource).await;
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let second = TestClient::new(store).await;
+    let resource = unique_name(store);
+    let holder = first.acquire(&resource).await;
     let mut waiter = second.attempt(&resource);
-    let contention = waiter.queued().await;
+    let blocker = waiter.expect_queued().await;
     assert!(
-        contention.by.is_none_or(|by| by == holder.claim),
+        blocker.by.is_none_or(|by| by == holder.claim),
         "the blocker must be the holder, got {:?}",
-        contention.by
+        blocker.by
     );
-    holder.renewed().await;
-    waiter.lost().await;
-    holder.released().await;
-    waiter.until_granted().await;
-    holder.lost().await;
-    waiter.released().await;
-    no_residue(store, &first, &resource).await;
+    holder.expect_renewed().await;
+    waiter.expect_lost().await;
+    holder.expect_released().await;
+    waiter.poll_until_granted().await;
+    holder.expect_lost().await;
+    waiter.expect_released().await;
+    assert_clean(store, &first, &resource).await;
 }
 
 /// Two claims of one client exclude each other, like those of two clients.
 pub async fn claims_of_one_client_exclude_each_other(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    let resource = fresh_name(store);
-    let (mut one, mut other) = (actor.attempt(&resource), actor.attempt(&resource));
-    one.granted().await;
-    other.busy().await;
-    other.lost().await;
-    one.released().await;
-    other.granted().await;
-    one.lost().await;
-    other.released().await;
+    let client = TestClient::new(store).await;
+    let resource = unique_name(store);
+    let (mut one, mut other) = (client.attempt(&resource), client.attempt(&resource));
+    one.expect_granted().await;
+    other.expect_busy().await;
+    other.expect_lost().await;
+    one.expect_released().await;
+    other.expect_granted().await;
+    one.expect_lost().await;
+    other.expect_released().await;
 }
 
 /// Holding one resource does not affect another.
 pub async fn resources_do_not_touch_each_other(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    let mut held = first.attempt(&fresh_name(store));
-    let mut free = second.attempt(&fresh_name(store));
-    held.granted().await;
-    free.granted().await;
-    held.released().await;
-    free.renewed().await;
-    free.released().await;
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let mut held = first.attempt(&unique_name(store));
+    let mut free = second.attempt(&unique_name(store));
+    held.expect_granted().await;
+    free.expect_granted().await;
+    held.expect_released().await;
+    free.expect_renewed().await;
+    free.expect_released().await;
 }
 
 /// Six clients acquire one lock forty times each, and never hold it at the same time.
 pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
-    let resource = &fresh_name(store);
-    let inside = &AtomicBool::new(false);
-    let turns = (0..6).map(|_| async move {
-        let actor = Actor::join(store).await;
+    let resource = &unique_name(store);
+    let is_held = &AtomicBool::new(false);
+    let tasks = (0..6).map(|_| async move {
+        let client = TestClient::new(store).await;
         let mut tokens = Vec::new();
         for _ in 0..40 {
-            let mut attempt = actor.attempt(resource);
-            let grant = attempt.until_granted().await;
-            assert!(!inside.swap(true, Ordering::SeqCst), "two claims hold at once");
+            let mut attempt = client.attempt(resource);
+            let grant = attempt.poll_until_granted().await;
+            assert!(!is_held.swap(true, Ordering::SeqCst), "two claims hold at once");
             store.world().sleep(Duration::from_millis(1)).await;
-            inside.store(false, Ordering::SeqCst);
-            attempt.released().await;
+            is_held.store(false, Ordering::SeqCst);
+            attempt.expect_released().await;
             tokens.push(grant.token);
         }
         tokens
     });
-    let mut tokens = join_all(turns).await.concat();
+    let mut tokens = join_all(tasks).await.concat();
     let grants = tokens.len();
     tokens.sort();
     tokens.dedup();
     assert_eq!(tokens.len(), grants, "every grant must have a unique token");
-    no_residue(store, &Actor::join(store).await, resource).await;
+    assert_clean(store, &TestClient::new(store).await, resource).await;
 }

@@ -1,208 +1,213 @@
 //! Hand-offs: which waiter comes next, and how it learns of its grant.
 
 use super::Store;
-use super::actor::{Actor, BRIEF, brief, claims, fresh_name, lasting, no_residue};
+use super::test_client::{
+    SHORT_TTL, TestClient, assert_clean, long_terms, short_terms, states, unique_name,
+};
 use crate::engine::ClaimState;
 use leasehold_core::{ClaimReply, LeaseTerms};
 use std::time::Duration;
 
 /// A release itself grants the lock to the waiter. The push names the waiter's last request.
 pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Store) {
-    let Some(first) = Actor::join_if(store, |can| can.hand_off).await else { return };
-    let mut second = Actor::join(store).await;
-    let resource = fresh_name(store);
+    let Some(first) = TestClient::new_if(store, |caps| caps.hand_off).await else { return };
+    let mut second = TestClient::new(store).await;
+    let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
-    let held = holder.granted().await;
+    let token = holder.expect_granted().await;
     let mut waiter = second.attempt(&resource);
     for _ in 0..3 {
-        waiter.queued().await;
+        waiter.expect_queued().await;
     }
-    holder.released().await;
-    let shown = first.inspect(&resource).await;
+    holder.expect_released().await;
+    let inspection = first.inspect(&resource).await;
     assert_eq!(
-        claims(&shown.holders),
+        states(&inspection.holders),
         [(Some(waiter.claim), ClaimState::Live)],
         "the release itself must grant the lock"
     );
-    let grant = second.handed(&mut waiter).await;
-    assert!(grant.token > held, "a later grant must have a larger token");
-    waiter.renewed().await;
-    waiter.released().await;
-    no_residue(store, &first, &resource).await;
+    let grant = second.await_hand_off(&mut waiter).await;
+    assert!(grant.token > token, "a later grant must have a larger token");
+    waiter.expect_renewed().await;
+    waiter.expect_released().await;
+    assert_clean(store, &first, &resource).await;
 }
 
 /// Eight waiters are served in order of arrival, even if they repeat their claims in another order.
 pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
-    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
-    let resource = fresh_name(store);
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
-    let mut last = holder.granted().await;
-    let mut line = Vec::new();
+    let mut last = holder.expect_granted().await;
+    let mut queue = Vec::new();
     for _ in 0..8 {
-        let actor = Actor::join(store).await;
-        let (mut waiter, asked_at) = (actor.attempt(&resource), store.world().now());
-        let reply = waiter.ask(true).await;
+        let client = TestClient::new(store).await;
+        let (mut waiter, sent) = (client.attempt(&resource), store.world().now());
+        let reply = waiter.send_claim(true).await;
         // A slow store keeps its queue short, so that the holder can renew.
-        let is_slow = store.world().now().since(asked_at) > Duration::from_millis(100);
-        if matches!(reply, ClaimReply::Busy(_)) && is_slow && line.len() >= 2 {
+        let is_slow = store.world().now().since(sent) > Duration::from_millis(100);
+        if matches!(reply, ClaimReply::Busy(_)) && is_slow && queue.len() >= 2 {
             break;
         }
         assert!(matches!(reply, ClaimReply::Queued(_)), "a waiter must be queued, got {reply:?}");
-        line.push((actor, waiter));
+        queue.push((client, waiter));
     }
-    for (_, waiter) in line.iter_mut().rev() {
-        waiter.queued().await;
+    for (_, waiter) in queue.iter_mut().rev() {
+        waiter.expect_queued().await;
     }
-    for (mut actor, mut waiter) in line {
-        holder.released().await;
-        let grant = actor.handed(&mut waiter).await;
+    for (mut client, mut waiter) in queue {
+        holder.expect_released().await;
+        let grant = client.await_hand_off(&mut waiter).await;
         assert!(grant.token > last, "tokens must increase with each grant");
         last = grant.token;
         holder = waiter;
     }
-    holder.released().await;
-    no_residue(store, &first, &resource).await;
+    holder.expect_released().await;
+    assert_clean(store, &first, &resource).await;
 }
 
 /// An unrenewed hand-off expires when the queue entry would have, however long the waiter's TTL is.
 pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
-    let resource = fresh_name(store);
-    let holder = actor.holder(&resource).await;
-    let mut absent = actor.attempt(&resource).with(LeaseTerms { ttl: lasting().ttl, ..brief() });
-    let mut next = actor.attempt(&resource);
-    absent.queued().await;
-    next.queued().await;
-    holder.released().await;
-    next.until_granted().await;
-    absent.lost().await;
-    next.released().await;
-    no_residue(store, &actor, &resource).await;
+    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let resource = unique_name(store);
+    let holder = client.acquire(&resource).await;
+    let mut absent =
+        client.attempt(&resource).with(LeaseTerms { ttl: long_terms().ttl, ..short_terms() });
+    let mut next = client.attempt(&resource);
+    absent.expect_queued().await;
+    next.expect_queued().await;
+    holder.expect_released().await;
+    next.poll_until_granted().await;
+    absent.expect_lost().await;
+    next.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// Once renewed, a hand-off is a hold like any other: it lasts the full TTL from the renewal.
 pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
-    let resource = fresh_name(store);
-    let (mut holder, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
-    holder.granted().await;
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let resource = unique_name(store);
+    let (mut holder, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
+    holder.expect_granted().await;
     // Long enough for a slow machine, but the entry would expire before the second renewal below.
-    waiter.terms.place_life = BRIEF * 5;
-    waiter.queued().await;
-    holder.released().await;
-    actor.handed(&mut waiter).await;
-    waiter.renewed().await;
-    store.world().sleep(BRIEF * 6).await;
-    waiter.renewed().await;
-    waiter.released().await;
+    waiter.terms.place_life = SHORT_TTL * 5;
+    waiter.expect_queued().await;
+    holder.expect_released().await;
+    client.await_hand_off(&mut waiter).await;
+    waiter.expect_renewed().await;
+    store.world().sleep(SHORT_TTL * 6).await;
+    waiter.expect_renewed().await;
+    waiter.expect_released().await;
 }
 
 /// A withdrawn waiter is skipped at any position. Its renewal fails, since it never held the lock.
 pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
-    let resource = fresh_name(store);
-    let mut holder = actor.holder(&resource).await;
-    let mut line: Vec<_> = (0..5).map(|_| actor.attempt(&resource)).collect();
-    for waiter in &mut line {
-        waiter.queued().await;
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let resource = unique_name(store);
+    let mut holder = client.acquire(&resource).await;
+    let mut queue: Vec<_> = (0..5).map(|_| client.attempt(&resource)).collect();
+    for waiter in &mut queue {
+        waiter.expect_queued().await;
     }
-    for gone in [0, 2, 4] {
-        line[gone].released().await;
+    for index in [0, 2, 4] {
+        queue[index].expect_released().await;
     }
     for next in [1, 3] {
-        holder.released().await;
-        actor.handed(&mut line[next]).await;
-        std::mem::swap(&mut holder, &mut line[next]);
+        holder.expect_released().await;
+        client.await_hand_off(&mut queue[next]).await;
+        std::mem::swap(&mut holder, &mut queue[next]);
     }
-    line[0].lost().await;
-    holder.released().await;
-    no_residue(store, &actor, &resource).await;
+    queue[0].expect_lost().await;
+    holder.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A dead waiter is skipped once its queue entry has expired, and is queued last if it returns.
 pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
-    let resource = fresh_name(store);
-    let holder = actor.holder(&resource).await;
-    let mut dead = actor.attempt(&resource).with(brief());
-    let mut next = actor.attempt(&resource);
-    dead.queued().await;
-    next.queued().await;
-    store.world().sleep(BRIEF * 2).await;
-    holder.released().await;
-    actor.handed(&mut next).await;
-    dead.terms = lasting();
-    dead.queued().await;
-    let shown = actor.inspect(&resource).await;
-    assert_eq!(claims(&shown.holders), [(Some(next.claim), ClaimState::Live)]);
-    assert_eq!(claims(&shown.waiters), [(Some(dead.claim), ClaimState::Live)]);
-    next.released().await;
-    actor.handed(&mut dead).await;
-    dead.released().await;
-    no_residue(store, &actor, &resource).await;
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let resource = unique_name(store);
+    let holder = client.acquire(&resource).await;
+    let mut dead = client.attempt(&resource).with(short_terms());
+    let mut next = client.attempt(&resource);
+    dead.expect_queued().await;
+    next.expect_queued().await;
+    store.world().sleep(SHORT_TTL * 2).await;
+    holder.expect_released().await;
+    client.await_hand_off(&mut next).await;
+    dead.terms = long_terms();
+    dead.expect_queued().await;
+    let inspection = client.inspect(&resource).await;
+    assert_eq!(states(&inspection.holders), [(Some(next.claim), ClaimState::Live)]);
+    assert_eq!(states(&inspection.waiters), [(Some(dead.claim), ClaimState::Live)]);
+    next.expect_released().await;
+    client.await_hand_off(&mut dead).await;
+    dead.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A waiter whose queue entry has less than its margin left is skipped, but keeps its position.
 pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, |can| can.hand_off).await else { return };
-    let resource = fresh_name(store);
-    let holder = actor.holder(&resource).await;
-    let margin = lasting().place_life - Duration::from_millis(200);
-    let mut short = actor.attempt(&resource).with(LeaseTerms { place_margin: margin, ..lasting() });
-    let (mut second, mut third) = (actor.attempt(&resource), actor.attempt(&resource));
-    short.queued().await;
-    second.queued().await;
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.hand_off).await else { return };
+    let resource = unique_name(store);
+    let holder = client.acquire(&resource).await;
+    let margin = long_terms().place_life - Duration::from_millis(200);
+    let mut late =
+        client.attempt(&resource).with(LeaseTerms { place_margin: margin, ..long_terms() });
+    let (mut second, mut third) = (client.attempt(&resource), client.attempt(&resource));
+    late.expect_queued().await;
+    second.expect_queued().await;
     store.world().sleep(Duration::from_millis(400)).await;
-    holder.released().await;
-    actor.handed(&mut second).await;
-    third.queued().await;
-    short.terms = lasting();
-    short.queued().await;
-    let shown = actor.inspect(&resource).await;
+    holder.expect_released().await;
+    client.await_hand_off(&mut second).await;
+    third.expect_queued().await;
+    late.terms = long_terms();
+    late.expect_queued().await;
+    let inspection = client.inspect(&resource).await;
     let live = |claim| (Some(claim), ClaimState::Live);
     assert_eq!(
-        claims(&shown.waiters),
-        [live(short.claim), live(third.claim)],
+        states(&inspection.waiters),
+        [live(late.claim), live(third.claim)],
         "a skipped waiter must keep its position"
     );
-    second.released().await;
-    actor.handed(&mut short).await;
-    short.released().await;
-    actor.handed(&mut third).await;
-    third.released().await;
-    no_residue(store, &actor, &resource).await;
+    second.expect_released().await;
+    client.await_hand_off(&mut late).await;
+    late.expect_released().await;
+    client.await_hand_off(&mut third).await;
+    third.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A sole waiter that a release skipped for lack of margin is granted by its next request.
 pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
-    let resource = fresh_name(store);
-    let holder = actor.holder(&resource).await;
-    let margin = lasting().place_life - Duration::from_millis(200);
-    let mut short = actor.attempt(&resource).with(LeaseTerms { place_margin: margin, ..lasting() });
-    short.queued().await;
+    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let resource = unique_name(store);
+    let holder = client.acquire(&resource).await;
+    let margin = long_terms().place_life - Duration::from_millis(200);
+    let mut late =
+        client.attempt(&resource).with(LeaseTerms { place_margin: margin, ..long_terms() });
+    late.expect_queued().await;
     store.world().sleep(Duration::from_millis(400)).await;
-    holder.released().await;
-    short.lost().await;
-    short.granted().await;
-    short.released().await;
-    no_residue(store, &actor, &resource).await;
+    holder.expect_released().await;
+    late.expect_lost().await;
+    late.expect_granted().await;
+    late.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// The reply to a renewal says whether another client waits. The holder's client uses this to
 /// decide how long it keeps the lock for its own tasks.
 pub async fn a_renewal_says_whether_others_wait(store: &dyn Store) {
-    let actors = [Actor::join(store).await, Actor::join(store).await];
-    if !actors[0].capabilities().queue {
+    let clients = [TestClient::new(store).await, TestClient::new(store).await];
+    if !clients[0].capabilities().queue {
         return;
     }
-    let resource = fresh_name(store);
-    let holder = actors[0].holder(&resource).await;
-    assert!(!holder.renewed_with(0).await.others_wait, "no claim waits");
-    let mut waiter = actors[1].attempt(&resource);
-    waiter.queued().await;
-    assert!(holder.renewed_with(16).await.others_wait, "a claim waits");
-    waiter.released().await;
-    assert!(!holder.renewed_with(16).await.others_wait, "the waiter has withdrawn");
-    holder.released().await;
+    let resource = unique_name(store);
+    let holder = clients[0].acquire(&resource).await;
+    assert!(!holder.renew_with_tokens(0).await.others_wait, "no claim waits");
+    let mut waiter = clients[1].attempt(&resource);
+    waiter.expect_queued().await;
+    assert!(holder.renew_with_tokens(16).await.others_wait, "a claim waits");
+    waiter.expect_released().await;
+    assert!(!holder.renew_with_tokens(16).await.others_wait, "the waiter has withdrawn");
+    holder.expect_released().await;
 }

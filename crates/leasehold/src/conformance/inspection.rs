@@ -1,8 +1,9 @@
 //! Inspections: the holders and waiters, their ages and their clients.
 
 use super::Store;
-use super::actor::{
-    Actor, about, brief, claims, eventually, fresh_name, lasting, name, no_residue,
+use super::test_client::{
+    TestClient, assert_clean, client_info, eventually, long_terms, name, short_terms, states,
+    unique_name,
 };
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::error::ErrorKind;
@@ -12,64 +13,64 @@ use std::time::Duration;
 
 /// An unused resource is shown as free, and inspecting it leaves nothing behind.
 pub async fn a_resource_that_nobody_uses_is_shown_free(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    let resource = fresh_name(store);
-    assert_eq!(actor.inspect(&resource).await, Inspection::free(resource.clone()));
-    no_residue(store, &actor, &resource).await;
+    let client = TestClient::new(store).await;
+    let resource = unique_name(store);
+    assert_eq!(client.inspect(&resource).await, Inspection::free(resource.clone()));
+    assert_clean(store, &client, &resource).await;
 }
 
 /// Any client sees the holder and the waiters in order, with their clients, ages and time left.
 pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store) {
     let (first, second, third) =
-        (Actor::join(store).await, Actor::join(store).await, Actor::join(store).await);
-    let resource = fresh_name(store);
-    let begun = store.world().now();
-    let holder = first.holder(&resource).await;
+        (TestClient::new(store).await, TestClient::new(store).await, TestClient::new(store).await);
+    let resource = unique_name(store);
+    let start = store.world().now();
+    let holder = first.acquire(&resource).await;
     let (mut one, mut other) = (third.attempt(&resource), second.attempt(&resource));
     if first.capabilities().queue {
-        one.queued().await;
-        other.queued().await;
+        one.expect_queued().await;
+        other.expect_queued().await;
     }
-    let shown = || async {
+    let inspect = || async {
         let inspection = second.inspect(&resource).await;
         let live = |claim| (Some(claim), ClaimState::Live);
-        assert_eq!(claims(&inspection.holders), [live(holder.claim)]);
+        assert_eq!(states(&inspection.holders), [live(holder.claim)]);
         if first.capabilities().queue {
-            assert_eq!(claims(&inspection.waiters), [live(one.claim), live(other.claim)]);
+            assert_eq!(states(&inspection.waiters), [live(one.claim), live(other.claim)]);
         }
         inspection
     };
     // An engine may write the client info in the background.
-    let complete = async || {
-        let inspection = shown().await;
-        inspection.holders.iter().chain(&inspection.waiters).all(|party| {
-            let claim = party.claim.expect("checked with the claims");
-            party.about == Some(about(claim.client()))
-                && party.since >= Some(Duration::from_millis(50))
+    let is_complete = async || {
+        let inspection = inspect().await;
+        inspection.holders.iter().chain(&inspection.waiters).all(|info| {
+            let claim = info.claim.expect("checked with the claims");
+            info.about == Some(client_info(claim.client()))
+                && info.since >= Some(Duration::from_millis(50))
         })
     };
-    eventually(store, "every claim is shown with its client and age", complete).await;
-    let inspection = shown().await;
-    let elapsed = store.world().now().since(begun);
-    for party in inspection.holders.iter().chain(&inspection.waiters) {
-        is_plausible(party, elapsed);
+    eventually(store, "every claim is shown with its client and age", is_complete).await;
+    let inspection = inspect().await;
+    let elapsed = store.world().now().since(start);
+    for info in inspection.holders.iter().chain(&inspection.waiters) {
+        assert_plausible(info, elapsed);
     }
     for attempt in [other, one, holder] {
         attempt.release(leasehold_core::ReleaseMode::Own { keep: Duration::ZERO }).await;
     }
-    no_residue(store, &first, &resource).await;
+    assert_clean(store, &first, &resource).await;
 }
 
 /// If an engine implements `watch`, it reports a grant, a release and an expiry.
 pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
-    let (actor, follower) = (Actor::join(store).await, Actor::join(store).await);
-    let resource = fresh_name(store);
-    let holder_after = async |seen: Option<ClaimId>| loop {
+    let (client, follower) = (TestClient::new(store).await, TestClient::new(store).await);
+    let resource = unique_name(store);
+    let await_change = async |known: Option<ClaimId>| loop {
         let lock = follower.inspect(&resource).await;
-        if lock.holders.first().and_then(|holder| holder.claim) != seen {
+        if lock.holders.first().and_then(|holder| holder.claim) != known {
             return;
         }
-        match follower.watched(&resource, lock.clone()).await {
+        match follower.watch(&resource, lock.clone()).await {
             Ok(changed) => assert!(!changed.has_holders_of(&lock), "the holders must differ"),
             // An engine may leave some states, or all, to the polling of its caller.
             Err(error) if error.kind() == ErrorKind::Unsupported => {}
@@ -80,49 +81,49 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
     // So that the follower has usually subscribed by then.
     let pause = || store.world().sleep(Duration::from_millis(300));
 
-    let mut holder = actor.attempt(&resource);
-    join(holder_after(None), async {
+    let mut holder = client.attempt(&resource);
+    join(await_change(None), async {
         pause().await;
-        holder.granted().await
+        holder.expect_granted().await
     })
     .await;
-    join(holder_after(Some(holder.claim)), async {
+    join(await_change(Some(holder.claim)), async {
         pause().await;
-        holder.released().await
+        holder.expect_released().await
     })
     .await;
-    let dies = actor.attempt(&resource).with(brief()).holding().await;
-    holder_after(Some(dies.claim)).await;
+    let dead = client.attempt(&resource).with(short_terms()).acquire().await;
+    await_change(Some(dead.claim)).await;
 }
 
-fn is_plausible(party: &ClaimInfo, elapsed: Duration) {
-    let since = party.since.expect("checked with the clients");
+fn assert_plausible(info: &ClaimInfo, elapsed: Duration) {
+    let since = info.since.expect("checked with the clients");
     assert!(
         since <= elapsed + Duration::from_secs(1),
         "no claim can be older than the suite ({elapsed:?}), got {since:?}"
     );
-    let left = party.lease_left.expect("every hold and queue entry here has an expiry");
-    assert!(left <= lasting().ttl, "no claim may outlast the TTL, got {left:?}");
+    let left = info.lease_left.expect("every hold and queue entry here has an expiry");
+    assert!(left <= long_terms().ttl, "no claim may outlast the TTL, got {left:?}");
     assert!(
-        left + elapsed + Duration::from_secs(1) >= lasting().place_life,
+        left + elapsed + Duration::from_secs(1) >= long_terms().place_life,
         "no claim may expire sooner than a queue entry, got {left:?}"
     );
 }
 
 /// `list` shows all resources in use, sorted by name. A released resource disappears from it.
 pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    let prefix = fresh_name(store);
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let prefix = unique_name(store);
     let mut held = Vec::new();
     for part in ["b", "a", "c:d", "ä"] {
         let mut attempt = first.attempt(&name(&format!("{prefix}:{part}")));
-        attempt.granted().await;
+        attempt.expect_granted().await;
         held.push(attempt);
     }
     let mut expected: Vec<ResourceName> =
         held.iter().map(|attempt| attempt.resource.clone()).collect();
     expected.sort();
-    let ours = async || {
+    let list_ours = async || {
         let list = second.list().await;
         assert!(
             list.is_sorted_by(|a, b| a.resource < b.resource),
@@ -132,76 +133,76 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
             .filter(|inspection| inspection.resource.as_str().starts_with(prefix.as_str()))
             .collect::<Vec<_>>()
     };
-    let complete = async || {
-        ours().await.iter().map(|inspection| inspection.resource.clone()).collect::<Vec<_>>()
+    let is_complete = async || {
+        list_ours().await.iter().map(|inspection| inspection.resource.clone()).collect::<Vec<_>>()
             == expected
     };
-    eventually(store, "everything in use is listed", complete).await;
-    for inspection in ours().await {
+    eventually(store, "everything in use is listed", is_complete).await;
+    for inspection in list_ours().await {
         let holder = held
             .iter()
             .find(|attempt| attempt.resource == inspection.resource)
             .expect("the suite holds every listed resource");
-        assert_eq!(claims(&inspection.holders), [(Some(holder.claim), ClaimState::Live)]);
+        assert_eq!(states(&inspection.holders), [(Some(holder.claim), ClaimState::Live)]);
     }
     for attempt in &held {
-        attempt.released().await;
+        attempt.expect_released().await;
     }
-    eventually(store, "released locks are unlisted", async || ours().await.is_empty()).await;
+    eventually(store, "released locks are unlisted", async || list_ours().await.is_empty()).await;
 }
 
 /// A resource with waiters is listed with them.
 pub async fn the_list_shows_waiters(store: &dyn Store) {
-    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
-    let second = Actor::join(store).await;
-    let resource = fresh_name(store);
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let second = TestClient::new(store).await;
+    let resource = unique_name(store);
     let (mut holder, mut waiter) = (first.attempt(&resource), second.attempt(&resource));
-    holder.granted().await;
-    waiter.queued().await;
-    let listed = async || {
+    holder.expect_granted().await;
+    waiter.expect_queued().await;
+    let is_listed = async || {
         let list = first.list().await;
         let found = list.iter().find(|inspection| inspection.resource == resource);
         found.is_some_and(|inspection| {
-            claims(&inspection.waiters) == [(Some(waiter.claim), ClaimState::Live)]
+            states(&inspection.waiters) == [(Some(waiter.claim), ClaimState::Live)]
         })
     };
-    eventually(store, "the waiter is listed", listed).await;
-    waiter.released().await;
-    holder.released().await;
-    no_residue(store, &first, &resource).await;
+    eventually(store, "the waiter is listed", is_listed).await;
+    waiter.expect_released().await;
+    holder.expect_released().await;
+    assert_clean(store, &first, &resource).await;
 }
 
 /// A detached hold is shown as such at once, outlives its client, and is managed by its claim id.
 pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    let resource = fresh_name(store);
-    let holder = first.holder(&resource).await;
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let resource = unique_name(store);
+    let holder = first.acquire(&resource).await;
     if !first.capabilities().detached_holds {
         return;
     }
     assert!(matches!(holder.renew_as(true).await, leasehold_core::RenewReply::Renewed(_)));
     let detached = [(Some(holder.claim), ClaimState::Detached)];
-    assert_eq!(claims(&second.inspect(&resource).await.holders), detached);
-    let by_claim = holder.seen_by(&second);
+    assert_eq!(states(&second.inspect(&resource).await.holders), detached);
+    let by_claim = holder.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((holder, first));
-    assert_eq!(claims(&second.inspect(&resource).await.holders), detached);
-    second.attempt(&resource).busy().await;
+    assert_eq!(states(&second.inspect(&resource).await.holders), detached);
+    second.attempt(&resource).expect_busy().await;
     assert!(matches!(by_claim.renew_as(true).await, leasehold_core::RenewReply::Renewed(_)));
-    by_claim.released().await;
-    no_residue(store, &second, &resource).await;
+    by_claim.expect_released().await;
+    assert_clean(store, &second, &resource).await;
 }
 
 /// Closing an engine releases none of its holds: they stay until their leases expire.
 pub async fn a_goodbye_touches_no_hold(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    let resource = fresh_name(store);
-    let holder = first.holder(&resource).await;
-    let by_claim = holder.seen_by(&second);
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let resource = unique_name(store);
+    let holder = first.acquire(&resource).await;
+    let by_claim = holder.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((holder, first));
-    second.attempt(&resource).busy().await;
-    by_claim.renewed().await;
-    by_claim.released().await;
-    no_residue(store, &second, &resource).await;
+    second.attempt(&resource).expect_busy().await;
+    by_claim.expect_renewed().await;
+    by_claim.expect_released().await;
+    assert_clean(store, &second, &resource).await;
 }

@@ -42,8 +42,8 @@
 //! Suites use real time on real stores: short leases are 600 ms, everything else waits for a
 //! condition, up to [`Store::patience`]. They run on any tokio runtime with time enabled.
 
-mod actor;
 mod requester;
+mod test_client;
 pub use requester::Requester;
 pub mod cooldowns;
 pub mod differential;
@@ -235,7 +235,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_suite_that_is_written_is_listed() {
+    fn every_suite_is_listed() {
         let files =
             std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/conformance")).unwrap();
         // The other three files are this one, the test client and the requester.
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn every_engine_module_is_an_engine_in_the_list() {
+    fn every_engine_module_is_listed() {
         let source = include_str!("../engines/mod.rs");
         for line in source.lines() {
             let Some(module) =

@@ -1,12 +1,12 @@
 //! Each valid name is a separate resource, even if its characters are special to the store.
 
 use super::Store;
-use super::actor::{Actor, claims, eventually, name, no_residue};
+use super::test_client::{TestClient, assert_clean, eventually, name, states};
 use crate::engine::ClaimState;
 use leasehold_core::{LeaseTerms, ResourceName};
 
 /// Names with a special meaning in some store, and names that differ only slightly.
-const STRANGE: &[&str] = &[
+const UNUSUAL_NAMES: &[&str] = &[
     "{a}b",
     "}{",
     "{}",
@@ -65,76 +65,76 @@ const STRANGE: &[&str] = &[
 
 /// Unusual names can all be held at once, are shown unchanged, and leave nothing behind.
 pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
     // Both as a prefix and as a suffix: a store may interpret either end of a name.
-    let run = format!("{:016x}", store.world().random());
-    let names: Vec<ResourceName> = STRANGE
+    let run_id = format!("{:016x}", store.world().random());
+    let names: Vec<ResourceName> = UNUSUAL_NAMES
         .iter()
-        .flat_map(|strange| [name(&format!("{strange}{run}")), name(&format!("{run}{strange}"))])
+        .flat_map(|part| [name(&format!("{part}{run_id}")), name(&format!("{run_id}{part}"))])
         .collect();
     let mut held = Vec::new();
     for resource in &names {
-        held.push(first.holder(resource).await);
+        held.push(first.acquire(resource).await);
     }
     for attempt in &mut held {
-        second.attempt(&attempt.resource).busy().await;
-        let shown = second.inspect(&attempt.resource).await;
-        assert_eq!(shown.resource, attempt.resource);
-        assert_eq!(claims(&shown.holders), [(Some(attempt.claim), ClaimState::Live)]);
-        attempt.renewed().await;
+        second.attempt(&attempt.resource).expect_busy().await;
+        let inspection = second.inspect(&attempt.resource).await;
+        assert_eq!(inspection.resource, attempt.resource);
+        assert_eq!(states(&inspection.holders), [(Some(attempt.claim), ClaimState::Live)]);
+        attempt.expect_renewed().await;
     }
     let mut expected = names.clone();
     expected.sort();
-    let listed = async || {
+    let is_listed = async || {
         let all = second.list().await.into_iter().map(|inspection| inspection.resource);
-        all.filter(|resource| resource.as_str().contains(&run)).collect::<Vec<_>>() == expected
+        all.filter(|resource| resource.as_str().contains(&run_id)).collect::<Vec<_>>() == expected
     };
-    eventually(store, "unusual names are listed unchanged", listed).await;
+    eventually(store, "unusual names are listed unchanged", is_listed).await;
     // A search for residue can be slow, and the other leases would expire meanwhile.
     for attempt in &held {
-        attempt.released().await;
+        attempt.expect_released().await;
     }
     for resource in &names {
-        no_residue(store, &first, resource).await;
+        assert_clean(store, &first, resource).await;
     }
 }
 
 /// Names of maximum length are distinct even if only their last byte differs.
 pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    let run = format!("{:016x}", store.world().random());
-    let longest = |end: &str| name(&format!("{run}{}{end}", "é".repeat(247)));
+    let client = TestClient::new(store).await;
+    let run_id = format!("{:016x}", store.world().random());
+    let longest = |suffix: &str| name(&format!("{run_id}{}{suffix}", "é".repeat(247)));
     let (one, other) = (longest("aa"), longest("ab"));
     assert_eq!(one.as_str().len(), ResourceName::MAX_BYTES);
-    let (mut first, mut second) = (actor.attempt(&one), actor.attempt(&other));
-    first.granted().await;
-    second.granted().await;
-    actor.attempt(&one).busy().await;
-    first.released().await;
-    second.renewed().await;
-    second.released().await;
+    let (mut first, mut second) = (client.attempt(&one), client.attempt(&other));
+    first.expect_granted().await;
+    second.expect_granted().await;
+    client.attempt(&one).expect_busy().await;
+    first.expect_released().await;
+    second.expect_renewed().await;
+    second.expect_released().await;
     for resource in [&one, &other] {
-        no_residue(store, &actor, resource).await;
+        assert_clean(store, &client, resource).await;
     }
 }
 
 /// Unusual names also have separate queues, cooldowns and lock delays.
 pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
-    let run = format!("{:016x}", store.world().random());
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let run_id = format!("{:016x}", store.world().random());
     let mut waiting = Vec::new();
-    for strange in ["", "{a}", "a", ":queue", "*", "'", "☃"] {
-        let resource = name(&format!("{run}{strange}"));
-        let (mut holder, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
+    for part in ["", "{a}", "a", ":queue", "*", "'", "☃"] {
+        let resource = name(&format!("{run_id}{part}"));
+        let (mut holder, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
         waiter.terms = LeaseTerms { lock_delay: waiter.terms.ttl, ..waiter.terms };
-        holder.granted().await;
-        waiter.queued().await;
+        holder.expect_granted().await;
+        waiter.expect_queued().await;
         waiting.push((holder, waiter));
     }
     for (holder, mut waiter) in waiting {
-        holder.released().await;
-        actor.handed(&mut waiter).await;
-        waiter.released().await;
-        no_residue(store, &actor, &waiter.resource).await;
+        holder.expect_released().await;
+        client.await_hand_off(&mut waiter).await;
+        waiter.expect_released().await;
+        assert_clean(store, &client, &waiter.resource).await;
     }
 }

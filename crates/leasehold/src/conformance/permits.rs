@@ -1,189 +1,191 @@
 //! Several permits of one resource, for engines that have them.
 
 use super::Store;
-use super::actor::{Actor, claims, eventually, fresh_name, no_residue, permits_and_queue};
+use super::test_client::{
+    TestClient, assert_clean, eventually, permits_and_queue, states, unique_name,
+};
 use crate::engine::ClaimState;
 use leasehold_core::{LeaseSpan, RenewReply, Want};
 
 /// Claims are granted while their permits fit, and the next one is busy.
 pub async fn as_many_hold_as_fit(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
-    let resource = fresh_name(store);
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let resource = unique_name(store);
     let (mut two, mut one) =
-        (actor.attempt(&resource).wanting(2, 3), actor.attempt(&resource).wanting(1, 3));
-    two.granted().await;
-    one.granted().await;
-    actor.attempt(&resource).wanting(1, 3).busy().await;
-    two.renewed().await;
-    one.renewed().await;
-    two.released().await;
-    actor.attempt(&resource).wanting(3, 3).busy().await;
-    let again = actor.attempt(&resource).wanting(2, 3).holding().await;
-    let shown = actor.inspect(&resource).await;
-    assert_eq!(shown.holders.len(), 2, "both holders must be shown: {shown:?}");
-    again.released().await;
-    one.released().await;
-    no_residue(store, &actor, &resource).await;
+        (client.attempt(&resource).permits(2, 3), client.attempt(&resource).permits(1, 3));
+    two.expect_granted().await;
+    one.expect_granted().await;
+    client.attempt(&resource).permits(1, 3).expect_busy().await;
+    two.expect_renewed().await;
+    one.expect_renewed().await;
+    two.expect_released().await;
+    client.attempt(&resource).permits(3, 3).expect_busy().await;
+    let next = client.attempt(&resource).permits(2, 3).acquire().await;
+    let inspection = client.inspect(&resource).await;
+    assert_eq!(inspection.holders.len(), 2, "both holders must be shown: {inspection:?}");
+    next.expect_released().await;
+    one.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// Readers queue behind a waiting writer, so it cannot starve. Its release grants them all.
 pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
-    let resource = fresh_name(store);
-    let reader = |actor: &Actor| actor.attempt(&resource).wanting(1, 8);
-    let mut early = [reader(&actor), reader(&actor)];
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let resource = unique_name(store);
+    let reader = |client: &TestClient| client.attempt(&resource).permits(1, 8);
+    let mut early = [reader(&client), reader(&client)];
     for reader in &mut early {
-        reader.granted().await;
+        reader.expect_granted().await;
     }
-    let mut writer = actor.attempt(&resource).wanting(8, 8);
-    writer.queued().await;
-    reader(&actor).busy().await;
-    let mut late = [reader(&actor), reader(&actor), reader(&actor)];
+    let mut writer = client.attempt(&resource).permits(8, 8);
+    writer.expect_queued().await;
+    reader(&client).expect_busy().await;
+    let mut late = [reader(&client), reader(&client), reader(&client)];
     for reader in &mut late {
-        reader.queued().await;
+        reader.expect_queued().await;
     }
-    early[0].released().await;
-    writer.lost().await;
-    early[1].released().await;
-    actor.handed(&mut writer).await;
-    late[0].queued().await;
-    writer.released().await;
+    early[0].expect_released().await;
+    writer.expect_lost().await;
+    early[1].expect_released().await;
+    client.await_hand_off(&mut writer).await;
+    late[0].expect_queued().await;
+    writer.expect_released().await;
     let mut tokens = Vec::new();
     for reader in &mut late {
-        tokens.push(actor.handed(reader).await.token);
+        tokens.push(client.await_hand_off(reader).await.token);
     }
     assert!(
         tokens.is_sorted_by(|a, b| a < b),
         "one release must grant in order of arrival: {tokens:?}"
     );
     for reader in &late {
-        reader.renewed().await;
-        reader.released().await;
+        reader.expect_renewed().await;
+        reader.expect_released().await;
     }
-    no_residue(store, &actor, &resource).await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// When a waiting writer withdraws, the readers behind it are granted.
 pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
-    let resource = fresh_name(store);
-    let mut early = actor.attempt(&resource).wanting(1, 8);
-    let mut writer = actor.attempt(&resource).wanting(8, 8);
-    let mut late = actor.attempt(&resource).wanting(1, 8);
-    early.granted().await;
-    writer.queued().await;
-    late.queued().await;
-    writer.released().await;
-    actor.handed(&mut late).await;
-    early.released().await;
-    late.released().await;
-    no_residue(store, &actor, &resource).await;
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let resource = unique_name(store);
+    let mut early = client.attempt(&resource).permits(1, 8);
+    let mut writer = client.attempt(&resource).permits(8, 8);
+    let mut late = client.attempt(&resource).permits(1, 8);
+    early.expect_granted().await;
+    writer.expect_queued().await;
+    late.expect_queued().await;
+    writer.expect_released().await;
+    client.await_hand_off(&mut late).await;
+    early.expect_released().await;
+    late.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A renewal for fewer permits passes the rest to the waiters. One for more permits gains none.
 pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
-    let resource = fresh_name(store);
-    let mut writer = actor.attempt(&resource).wanting(8, 8);
-    let mut reader = actor.attempt(&resource).wanting(1, 8);
-    writer.granted().await;
-    reader.queued().await;
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let resource = unique_name(store);
+    let mut writer = client.attempt(&resource).permits(8, 8);
+    let mut reader = client.attempt(&resource).permits(1, 8);
+    writer.expect_granted().await;
+    reader.expect_queued().await;
     writer.want = Want::new(1, 8).expect("one of eight");
     assert_eq!(writer.renew().await.bound(), Some(LeaseSpan::FromSend(writer.terms.ttl)));
-    actor.handed(&mut reader).await;
-    let shown = actor.inspect(&resource).await;
+    client.await_hand_off(&mut reader).await;
+    let inspection = client.inspect(&resource).await;
     let live = |claim| (Some(claim), ClaimState::Live);
-    let mut holders = claims(&shown.holders);
+    let mut holders = states(&inspection.holders);
     holders.sort_by_key(|(claim, _)| *claim != Some(writer.claim));
     assert_eq!(holders, [live(writer.claim), live(reader.claim)]);
-    writer.released().await;
-    reader.released().await;
-    no_residue(store, &actor, &resource).await;
+    writer.expect_released().await;
+    reader.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// If clients disagree about the capacity, the one in use applies. The engine reports it to claims
 /// that request a part of a different capacity.
 pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
-    let resource = fresh_name(store);
-    let mut first = actor.attempt(&resource).wanting(1, 3);
-    let mut second = actor.attempt(&resource).wanting(2, 9);
-    first.granted().await;
-    second.granted().await;
-    let reported = async || actor.engine.capacity_in_use(second.claim) == Some(3);
-    eventually(store, "the capacity in use is reported", reported).await;
-    actor.attempt(&resource).wanting(1, 9).busy().await;
-    let mut all = actor.attempt(&resource).wanting(9, 9);
-    second.released().await;
-    all.busy().await;
-    first.released().await;
-    assert_eq!(actor.engine.capacity_in_use(all.claim), None, "it fits any capacity");
-    no_residue(store, &actor, &resource).await;
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let resource = unique_name(store);
+    let mut first = client.attempt(&resource).permits(1, 3);
+    let mut second = client.attempt(&resource).permits(2, 9);
+    first.expect_granted().await;
+    second.expect_granted().await;
+    let is_reported = async || client.engine.capacity_in_use(second.claim) == Some(3);
+    eventually(store, "the capacity in use is reported", is_reported).await;
+    client.attempt(&resource).permits(1, 9).expect_busy().await;
+    let mut exclusive = client.attempt(&resource).permits(9, 9);
+    second.expect_released().await;
+    exclusive.expect_busy().await;
+    first.expect_released().await;
+    assert_eq!(client.engine.capacity_in_use(exclusive.claim), None, "it fits any capacity");
+    assert_clean(store, &client, &resource).await;
 
     // The first claim for a free lock sets the capacity.
-    let two = actor.attempt(&resource).wanting(2, 2).holding().await;
-    actor.attempt(&resource).wanting(1, 9).busy().await;
-    two.renewed().await;
-    two.released().await;
-    no_residue(store, &actor, &resource).await;
+    let two = client.attempt(&resource).permits(2, 2).acquire().await;
+    client.attempt(&resource).permits(1, 9).expect_busy().await;
+    two.expect_renewed().await;
+    two.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// Adding permits grants waiters at once, and removing permits ends no hold.
 pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
-    let resource = fresh_name(store);
-    let one = |actor: &Actor| actor.attempt(&resource).wanting(1, 2);
-    let (mut first, mut second, mut third) = (one(&actor), one(&actor), one(&actor));
-    first.granted().await;
-    second.granted().await;
-    third.queued().await;
-    assert_eq!(actor.resized(&resource, 3).await, Some(2));
-    actor.handed(&mut third).await;
-    assert_eq!(actor.resized(&resource, 2).await, Some(3));
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let resource = unique_name(store);
+    let new = |client: &TestClient| client.attempt(&resource).permits(1, 2);
+    let (mut first, mut second, mut third) = (new(&client), new(&client), new(&client));
+    first.expect_granted().await;
+    second.expect_granted().await;
+    third.expect_queued().await;
+    assert_eq!(client.resize(&resource, 3).await, Some(2));
+    client.await_hand_off(&mut third).await;
+    assert_eq!(client.resize(&resource, 2).await, Some(3));
     for holder in [&first, &second, &third] {
-        holder.renewed().await;
+        holder.expect_renewed().await;
     }
-    first.released().await;
-    let mut next = one(&actor);
-    next.busy().await;
-    second.released().await;
-    next.granted().await;
-    next.released().await;
-    third.released().await;
-    no_residue(store, &actor, &resource).await;
+    first.expect_released().await;
+    let mut next = new(&client);
+    next.expect_busy().await;
+    second.expect_released().await;
+    next.expect_granted().await;
+    next.expect_released().await;
+    third.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A free lock has no capacity to resize, and a mutex always has one permit.
 pub async fn only_permits_in_use_are_resized(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
-    let resource = fresh_name(store);
-    assert_eq!(actor.resized(&resource, 3).await, None);
-    let mutex = actor.holder(&resource).await;
-    assert_eq!(actor.resized(&resource, 3).await, None);
-    actor.attempt(&resource).wanting(1, 3).busy().await;
-    mutex.renewed().await;
-    mutex.released().await;
-    no_residue(store, &actor, &resource).await;
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let resource = unique_name(store);
+    assert_eq!(client.resize(&resource, 3).await, None);
+    let mutex = client.acquire(&resource).await;
+    assert_eq!(client.resize(&resource, 3).await, None);
+    client.attempt(&resource).permits(1, 3).expect_busy().await;
+    mutex.expect_renewed().await;
+    mutex.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// A detached hold keeps all its permits, even if another client renews it.
 pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
         return;
     }
-    let resource = fresh_name(store);
-    let holder = first.attempt(&resource).wanting(2, 3).holding().await;
+    let resource = unique_name(store);
+    let holder = first.attempt(&resource).permits(2, 3).acquire().await;
     assert_ne!(holder.renew_as(true).await, RenewReply::Lost);
-    let mut by_claim = holder.seen_by(&second);
+    let mut by_claim = holder.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((holder, first));
     by_claim.want = Want::AS_HELD;
-    by_claim.renewed().await;
-    let shown = second.inspect(&resource).await;
-    assert_eq!(claims(&shown.holders), [(Some(by_claim.claim), ClaimState::Detached)]);
-    assert_eq!(shown.holders[0].permits, Some(2));
-    second.attempt(&resource).wanting(2, 3).busy().await;
-    by_claim.released().await;
-    no_residue(store, &second, &resource).await;
+    by_claim.expect_renewed().await;
+    let inspection = second.inspect(&resource).await;
+    assert_eq!(states(&inspection.holders), [(Some(by_claim.claim), ClaimState::Detached)]);
+    assert_eq!(inspection.holders[0].permits, Some(2));
+    second.attempt(&resource).permits(2, 3).expect_busy().await;
+    by_claim.expect_released().await;
+    assert_clean(store, &second, &resource).await;
 }

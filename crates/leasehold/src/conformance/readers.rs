@@ -4,157 +4,157 @@
 //! grant them in any order.
 
 use super::Store;
-use super::actor::{Actor, Attempt, fresh_name, no_residue, permits_and_queue};
+use super::test_client::{Attempt, TestClient, assert_clean, permits_and_queue, unique_name};
 use leasehold_core::{RenewReply, ResourceName, Want};
 
 /// More permits than readers hold at once in these suites.
 const PERMITS: u32 = 64;
 
-fn reader(actor: &Actor, resource: &ResourceName) -> Attempt {
-    actor.attempt(resource).wanting(1, PERMITS)
+fn reader(client: &TestClient, resource: &ResourceName) -> Attempt {
+    client.attempt(resource).permits(1, PERMITS)
 }
 
 /// A mutex waits for all current readers, and later readers wait for it, also after its renewals.
 pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
-    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
-    let resource = fresh_name(store);
-    let mut early = [reader(&actor, &resource), reader(&actor, &resource)];
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let resource = unique_name(store);
+    let mut early = [reader(&client, &resource), reader(&client, &resource)];
     for reader in &mut early {
-        reader.granted().await;
+        reader.expect_granted().await;
     }
-    let mut mutex = actor.attempt(&resource);
-    mutex.busy().await;
-    mutex.queued().await;
-    let mut late = reader(&actor, &resource);
-    late.queued().await;
-    early[0].released().await;
-    mutex.lost().await;
-    early[1].released().await;
-    actor.handed(&mut mutex).await;
-    mutex.renewed().await;
-    reader(&actor, &resource).busy().await;
-    mutex.released().await;
-    actor.handed(&mut late).await;
-    late.released().await;
-    no_residue(store, &actor, &resource).await;
+    let mut mutex = client.attempt(&resource);
+    mutex.expect_busy().await;
+    mutex.expect_queued().await;
+    let mut late = reader(&client, &resource);
+    late.expect_queued().await;
+    early[0].expect_released().await;
+    mutex.expect_lost().await;
+    early[1].expect_released().await;
+    client.await_hand_off(&mut mutex).await;
+    mutex.expect_renewed().await;
+    reader(&client, &resource).expect_busy().await;
+    mutex.expect_released().await;
+    client.await_hand_off(&mut late).await;
+    late.expect_released().await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// Readers wait until a mutex is released, and then share the lock.
 pub async fn readers_share_the_lock_after_a_mutex(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
-    let resource = fresh_name(store);
-    let mutex = actor.holder(&resource).await;
-    let mut readers = [reader(&actor, &resource), reader(&actor, &resource)];
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let resource = unique_name(store);
+    let mutex = client.acquire(&resource).await;
+    let mut readers = [reader(&client, &resource), reader(&client, &resource)];
     for reader in &mut readers {
-        reader.busy().await;
+        reader.expect_busy().await;
     }
-    mutex.renewed().await;
-    mutex.released().await;
+    mutex.expect_renewed().await;
+    mutex.expect_released().await;
     for reader in &mut readers {
-        reader.until_granted().await;
+        reader.poll_until_granted().await;
     }
-    actor.attempt(&resource).busy().await;
+    client.attempt(&resource).expect_busy().await;
     for reader in &readers {
-        reader.renewed().await;
-        reader.released().await;
+        reader.expect_renewed().await;
+        reader.expect_released().await;
     }
-    no_residue(store, &actor, &resource).await;
+    assert_clean(store, &client, &resource).await;
 }
 
 /// In any order of readers, writers and mutexes, a writer or a mutex is always the only holder.
 pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
-    let actors = [Actor::join(store).await, Actor::join(store).await];
-    if !actors[0].capabilities().permits {
+    let clients = [TestClient::new(store).await, TestClient::new(store).await];
+    if !clients[0].capabilities().permits {
         return;
     }
-    let (resource, mut held) = (fresh_name(store), Vec::<Attempt>::new());
+    let (resource, mut held) = (unique_name(store), Vec::<Attempt>::new());
     for _ in 0..60 {
         let random = store.world().random();
-        let actor = &actors[(random % 2) as usize];
+        let client = &clients[(random % 2) as usize];
         if (random / 2).is_multiple_of(3) && !held.is_empty() {
-            let at = (random / 8) as usize % held.len();
-            held.swap_remove(at).released().await;
+            let index = (random / 8) as usize % held.len();
+            held.swap_remove(index).expect_released().await;
             continue;
         }
         let mut next = match random / 8 % 4 {
-            0 => actor.attempt(&resource),
-            1 => actor.attempt(&resource).wanting(PERMITS, PERMITS),
-            _ => reader(actor, &resource),
+            0 => client.attempt(&resource),
+            1 => client.attempt(&resource).permits(PERMITS, PERMITS),
+            _ => reader(client, &resource),
         };
-        let is_alone = next.want.is_exclusive() || held.iter().any(|held| held.want.is_exclusive());
-        if is_alone && !held.is_empty() {
-            next.busy().await;
+        let is_write = next.want.is_exclusive() || held.iter().any(|held| held.want.is_exclusive());
+        if is_write && !held.is_empty() {
+            next.expect_busy().await;
         } else {
-            next.until_granted().await;
+            next.poll_until_granted().await;
             held.push(next);
         }
     }
     for holder in &held {
-        holder.renewed().await;
-        holder.released().await;
+        holder.expect_renewed().await;
+        holder.expect_released().await;
     }
-    no_residue(store, &actors[0], &resource).await;
+    assert_clean(store, &clients[0], &resource).await;
 }
 
 /// Whichever kind holds first, three readers behind it hold together, and then exactly two of three
 /// waiters for a semaphore of two.
 pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
-    let Some(actor) = Actor::join_if(store, permits_and_queue).await else { return };
+    let Some(client) = TestClient::new_if(store, permits_and_queue).await else { return };
     let (reader, writer) = ((1, Want::READERS), (Want::READERS, Want::READERS));
     for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 0)] {
-        let resource = fresh_name(store);
-        let attempt = |(permits, capacity)| actor.attempt(&resource).wanting(permits, capacity);
-        let mut holder = attempt(first);
-        holder.granted().await;
+        let resource = unique_name(store);
+        let attempt = |(permits, capacity)| client.attempt(&resource).permits(permits, capacity);
+        let mut first_holder = attempt(first);
+        first_holder.expect_granted().await;
         let mut readers: Vec<Attempt> = (0..readers).map(|_| attempt(reader)).collect();
         let mut limited = [(1, 2); 3].map(attempt);
         for waiter in readers.iter_mut().chain(&mut limited) {
-            waiter.queued().await;
+            waiter.expect_queued().await;
         }
 
-        holder.released().await;
+        first_holder.expect_released().await;
         for reader in &mut readers {
-            reader.until_granted().await;
+            reader.poll_until_granted().await;
         }
         for reader in &readers {
             for waiter in &mut limited {
-                waiter.queued().await;
+                waiter.expect_queued().await;
             }
-            reader.released().await;
+            reader.expect_released().await;
         }
 
-        for member in &mut limited[..2] {
-            member.until_granted().await;
-            member.renewed().await;
+        for holder in &mut limited[..2] {
+            holder.poll_until_granted().await;
+            holder.expect_renewed().await;
         }
-        limited[2].queued().await;
-        limited[0].released().await;
-        limited[2].until_granted().await;
-        for member in &limited[1..] {
-            member.released().await;
+        limited[2].expect_queued().await;
+        limited[0].expect_released().await;
+        limited[2].poll_until_granted().await;
+        for holder in &limited[1..] {
+            holder.expect_released().await;
         }
-        no_residue(store, &actor, &resource).await;
+        assert_clean(store, &client, &resource).await;
     }
 }
 
 /// A client can renew a detached writer by its claim id without knowing that it is a writer.
 pub async fn a_detached_writer_stays_one(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
+    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
         return;
     }
-    let resource = fresh_name(store);
-    let writer = first.attempt(&resource).wanting(PERMITS, PERMITS).holding().await;
+    let resource = unique_name(store);
+    let writer = first.attempt(&resource).permits(PERMITS, PERMITS).acquire().await;
     assert_ne!(writer.renew_as(true).await, RenewReply::Lost);
-    let mut by_claim = writer.seen_by(&second);
+    let mut by_claim = writer.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((writer, first));
     by_claim.want = Want::AS_HELD;
-    by_claim.renewed().await;
+    by_claim.expect_renewed().await;
     let mut next = reader(&second, &resource);
-    next.busy().await;
-    by_claim.released().await;
-    next.granted().await;
-    next.released().await;
-    no_residue(store, &second, &resource).await;
+    next.expect_busy().await;
+    by_claim.expect_released().await;
+    next.expect_granted().await;
+    next.expect_released().await;
+    assert_clean(store, &second, &resource).await;
 }

@@ -31,12 +31,12 @@ impl Requester {
         F: Future<Output = Result<Arc<dyn Engine>, Error>>,
     {
         let replies = Arc::new(PendingReplies::default());
-        let (told, heard) = unbounded_channel();
-        let answered = Arc::clone(&replies);
+        let (sender, receiver) = unbounded_channel();
+        let pending = Arc::clone(&replies);
         let events = EventSender::new(move |event| match event {
-            Event::Reply { claim, number, reply } => answered.deliver(claim, number, reply),
+            Event::Reply { claim, number, reply } => pending.deliver(claim, number, reply),
             // The test may have ended.
-            event => drop(told.send(event)),
+            event => drop(sender.send(event)),
         });
         let capacities = Arc::<Mutex<HashMap<_, _>>>::default();
         let reported = Arc::clone(&capacities);
@@ -44,7 +44,7 @@ impl Requester {
             reported.locked().insert(claim, in_use);
         });
         let engine = open(Context { world: world.clone(), client, about, events }).await?;
-        Ok((Requester { engine, replies, capacities }, heard))
+        Ok((Requester { engine, replies, capacities }, receiver))
     }
 
     /// Returns the capacity that the engine reported for a claim with [`EventSender::on_capacity`].

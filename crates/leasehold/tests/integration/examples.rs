@@ -83,19 +83,19 @@ fn a_stock_in_stripes_is_sold_exactly_and_sooner() {
 #[test]
 fn a_thousand_misses_are_one_rebuild() {
     on_each_store(async |url| {
-        assert_eq!(cache_rebuild::miss(&url).await.unwrap(), (1000, 1), "{url}")
+        assert_eq!(cache_rebuild::run(&url).await.unwrap(), (1000, 1), "{url}")
     });
 }
 
 #[test]
 fn a_job_of_every_host_runs_on_one() {
-    on_each_store(async |url| assert_eq!(cron_once::midnight(&url).await.unwrap(), 1, "{url}"));
+    on_each_store(async |url| assert_eq!(cron_once::run(&url).await.unwrap(), 1, "{url}"));
 }
 
 #[test]
 fn a_database_refuses_a_holder_whose_time_is_over() {
     on_each_store(async |url| {
-        let (late, early, owner) = fenced_write::pause(&url).await.unwrap();
+        let (late, early, owner) = fenced_write::run(&url).await.unwrap();
         assert_eq!((late, early, owner.as_str()), (true, false, "late"), "{url}");
     });
 }
@@ -103,7 +103,7 @@ fn a_database_refuses_a_holder_whose_time_is_over() {
 #[test]
 fn no_more_downloads_run_than_there_are_permits() {
     on_each_store(async |url| {
-        let (sent, most) = downloads::download(&url).await.unwrap();
+        let (sent, most) = downloads::run(&url).await.unwrap();
         assert_eq!((sent, most <= 3), (12, true), "{url}: {most} at a time");
     });
 }
@@ -111,21 +111,21 @@ fn no_more_downloads_run_than_there_are_permits() {
 #[test]
 fn no_reader_sees_a_write_half_way() {
     on_each_store(async |url| {
-        assert_eq!(price_list::read_and_write(&url).await.unwrap(), 0, "{url}");
+        assert_eq!(price_list::run(&url).await.unwrap(), 0, "{url}");
     });
 }
 
 #[test]
 fn transfers_in_all_directions_lose_no_money_and_end() {
     on_each_store(async |url| {
-        assert_eq!(transfers::settle(&url).await.unwrap(), [0, 0, 0], "{url}");
+        assert_eq!(transfers::run(&url).await.unwrap(), [0, 0, 0], "{url}");
     });
 }
 
 #[test]
 fn clients_follow_the_leader_to_the_next() {
     on_each_store(async |url| {
-        let mut leaders = leader::follow(&url).await.unwrap();
+        let mut leaders = leader::run(&url).await.unwrap();
         leaders.sort();
         assert_eq!(leaders, [1, 2, 3].map(|n| format!("http://10.0.0.{n}")), "{url}");
     });
@@ -133,7 +133,7 @@ fn clients_follow_the_leader_to_the_next() {
 
 #[test]
 fn an_owner_enters_again() {
-    on_each_store(async |url| assert!(reentrant::one_hold(&url).await.unwrap(), "{url}"));
+    on_each_store(async |url| assert!(reentrant::run(&url).await.unwrap(), "{url}"));
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn two_programs_count_exactly_in_one_file() {
         let count = || {
             let (url, file) = (url.clone(), file.clone());
             let time = Duration::from_millis(200);
-            tokio::task::spawn_blocking(move || counter::count(&url, &file, time).unwrap())
+            tokio::task::spawn_blocking(move || counter::increment(&url, &file, time).unwrap())
         };
         let (first, second) = (count(), count());
         let total = first.await.unwrap() + second.await.unwrap();
@@ -167,7 +167,7 @@ fn two_programs_count_exactly_in_one_file() {
 #[test]
 fn a_hold_goes_from_step_to_step() {
     on_each_store(async |url| {
-        let outcome = ci_steps::pipeline(&url).await.unwrap();
+        let outcome = ci_steps::run(&url).await.unwrap();
         assert_eq!(outcome, (false, true, Released::Released), "{url}");
     });
 }

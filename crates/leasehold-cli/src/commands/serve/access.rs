@@ -8,15 +8,15 @@ use axum::http::{HeaderMap, StatusCode};
 use std::net::IpAddr;
 use std::path::Path;
 
-const TOKEN_MIN: usize = 16;
+const MIN_TOKEN_CHARS: usize = 16;
 
-const PROXIED: [&str; 2] = ["forwarded", "x-forwarded-for"];
+const PROXY_HEADERS: [&str; 2] = ["forwarded", "x-forwarded-for"];
 
 /// An alternative to `Authorization`, which a proxy with basic authentication uses itself.
 const TOKEN_HEADER: &str = "x-leasehold-token";
 
 /// The status and the error message for a rejected request.
-pub type Refusal = (StatusCode, String);
+pub type Rejection = (StatusCode, String);
 
 /// The access rules for the dashboard, its data and its actions.
 #[derive(Debug)]
@@ -34,12 +34,12 @@ impl Access {
     /// # Errors
     /// Bad usage, if the token file does not contain a valid token.
     pub fn new(args: &Serve) -> Result<Access, Fault> {
-        let own = leasehold::ClientInfo::this_process(None).host;
-        let names = [host_of(&args.listen).to_owned(), own];
+        let hostname = leasehold::ClientInfo::this_process(None).host;
+        let names = [strip_port(&args.listen).to_owned(), hostname];
         let hosts = args.page_host.iter().chain(&names).filter(|name| !name.is_empty());
         Ok(Access {
-            hosts: hosts.map(|name| bare_host(name)).collect(),
-            token: args.token_file.as_deref().map(token).transpose()?,
+            hosts: hosts.map(|name| normalize_host(name)).collect(),
+            token: args.token_file.as_deref().map(read_token).transpose()?,
             allows_release: args.allow_release,
         })
     }
@@ -48,28 +48,28 @@ impl Access {
     ///
     /// # Errors
     /// If the host is neither an IP address nor a known name.
-    pub fn check_page(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let host = text(headers, HOST.as_str()).unwrap_or_default();
-        let name = host_of(host);
+    pub fn check_host(&self, headers: &HeaderMap) -> Result<(), Rejection> {
+        let host = header_str(headers, HOST.as_str()).unwrap_or_default();
+        let name = strip_port(host);
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let is_known = |name: &str| name == "localhost" || self.hosts.iter().any(|own| own == name);
+        let is_known = |name: &str| name == "localhost" || self.hosts.iter().any(|it| it == name);
         if is_address || is_known(&name.to_ascii_lowercase()) {
             return Ok(());
         }
-        let why = format!(
+        let msg = format!(
             "the dashboard does not accept the host name {name:?}; use an IP address, or start `leasehold serve` with --page-host"
         );
-        Err((StatusCode::FORBIDDEN, why))
+        Err((StatusCode::FORBIDDEN, msg))
     }
 
     /// Checks a request for data.
     ///
     /// # Errors
     /// If the host or the origin is wrong, or a required token is missing or wrong.
-    pub fn check_data(&self, peer: &Peer, headers: &HeaderMap) -> Result<(), Refusal> {
-        self.check_page(headers)?;
-        check_site(headers)?;
-        let is_proxied = PROXIED.iter().any(|name| headers.contains_key(*name));
+    pub fn check_data(&self, peer: &Peer, headers: &HeaderMap) -> Result<(), Rejection> {
+        self.check_host(headers)?;
+        check_origin(headers)?;
+        let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
         let is_local = peer.address.ip().to_canonical().is_loopback() && !is_proxied;
         // A local proxy may not identify itself, so a configured token is always required.
         if is_local && self.token.is_none() {
@@ -82,90 +82,89 @@ impl Access {
     ///
     /// # Errors
     /// If the host, the origin or the token is wrong, or force-releases are not allowed.
-    pub fn check_release(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        self.check_page(headers)?;
-        check_site(headers)?;
+    pub fn check_release(&self, headers: &HeaderMap) -> Result<(), Rejection> {
+        self.check_host(headers)?;
+        check_origin(headers)?;
         if !self.allows_release {
-            let why = "start `leasehold serve` with --allow-release to force-release locks here";
-            return Err((StatusCode::FORBIDDEN, why.into()));
+            let msg = "start `leasehold serve` with --allow-release to force-release locks here";
+            return Err((StatusCode::FORBIDDEN, msg.into()));
         }
         self.check_token(headers)
     }
 
-    fn check_token(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    fn check_token(&self, headers: &HeaderMap) -> Result<(), Rejection> {
         let Some(token) = &self.token else {
-            let why =
+            let msg =
                 "start `leasehold serve` with --token-file to open the dashboard to other hosts";
-            return Err((StatusCode::FORBIDDEN, why.into()));
+            return Err((StatusCode::FORBIDDEN, msg.into()));
         };
         let bearer = || headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ");
-        let why = match headers.get(TOKEN_HEADER).map(|given| given.as_bytes()).or_else(bearer) {
-            Some(given) if is_equal(given.trim_ascii(), token) => return Ok(()),
+        let msg = match headers.get(TOKEN_HEADER).map(|given| given.as_bytes()).or_else(bearer) {
+            Some(given) if constant_time_eq(given.trim_ascii(), token) => return Ok(()),
             Some(given) if !given.is_ascii() => "wrong token: a token has only ASCII characters",
             Some(_) => "wrong token",
             None => "the dashboard needs its token, in the header X-Leasehold-Token",
         };
         // A 401 makes a browser forget its basic-auth password for a proxy.
         let is_browser = headers.contains_key(TOKEN_HEADER);
-        Err((if is_browser { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }, why.into()))
+        Err((if is_browser { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }, msg.into()))
     }
 }
 
 /// Rejects cross-site requests.
-fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
-    let host = text(headers, HOST.as_str()).unwrap_or_default();
-    let is_own = |origin: &str| {
-        let site = origin.split_once("://").map(|(_, site)| site);
-        site.is_some_and(|site| site.eq_ignore_ascii_case(host))
+fn check_origin(headers: &HeaderMap) -> Result<(), Rejection> {
+    let host = header_str(headers, HOST.as_str()).unwrap_or_default();
+    let is_same_origin = |origin: &str| {
+        let authority = origin.split_once("://").map(|(_, authority)| authority);
+        authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host))
     };
-    let sender = text(headers, "sec-fetch-site").unwrap_or("none");
-    if !["none", "same-origin"].contains(&sender) {
+    let fetch_site = header_str(headers, "sec-fetch-site").unwrap_or("none");
+    if !["none", "same-origin"].contains(&fetch_site) {
         return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed".into()));
     }
-    let origin = text(headers, ORIGIN.as_str()).unwrap_or_default();
-    if headers.contains_key(ORIGIN) && !is_own(origin) {
-        let why = format!(
+    let origin = header_str(headers, ORIGIN.as_str()).unwrap_or_default();
+    if headers.contains_key(ORIGIN) && !is_same_origin(origin) {
+        let msg = format!(
             "the request's Origin {origin:?} does not match its Host header {host:?}; a reverse proxy must forward the Host header (in nginx: proxy_set_header Host $http_host;)"
         );
-        return Err((StatusCode::FORBIDDEN, why));
+        return Err((StatusCode::FORBIDDEN, msg));
     }
     Ok(())
 }
 
-fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+fn header_str<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
 /// Returns the host of an address, which may be a URL copied from a browser.
-fn bare_host(address: &str) -> String {
-    let (_, site) = address.split_once("://").unwrap_or(("", address));
-    host_of(site.trim_end_matches('/')).to_ascii_lowercase()
+fn normalize_host(address: &str) -> String {
+    let (_, authority) = address.split_once("://").unwrap_or(("", address));
+    strip_port(authority.trim_end_matches('/')).to_ascii_lowercase()
 }
 
-fn host_of(address: &str) -> &str {
+fn strip_port(address: &str) -> &str {
     match address.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => address,
     }
 }
 
-fn is_equal(given: &[u8], token: &str) -> bool {
-    let differences =
-        given.iter().zip(token.bytes()).fold(0, |sum, (one, other)| sum | (one ^ other));
+fn constant_time_eq(given: &[u8], token: &str) -> bool {
+    let differences = given.iter().zip(token.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     given.len() == token.len() && differences == 0
 }
 
-fn token(file: &Path) -> Result<String, Fault> {
-    let wrong = |why: &str| Fault::usage(format!("--token-file {}: {why}", file.display()));
+fn read_token(file: &Path) -> Result<String, Fault> {
+    let invalid = |msg: &str| Fault::usage(format!("--token-file {}: {msg}", file.display()));
     let mut line = String::new();
     let read = leasehold::open_text(file, 1).and_then(|mut text| text.read_line(&mut line));
-    read.map_err(|error| wrong(&error.to_string()))?;
+    read.map_err(|error| invalid(&error.to_string()))?;
     let token = line.split('\r').next().unwrap_or_default().trim();
-    if token.chars().count() < TOKEN_MIN {
-        return Err(wrong(&format!("the token must have at least {TOKEN_MIN} characters")));
+    if token.chars().count() < MIN_TOKEN_CHARS {
+        return Err(invalid(&format!("the token must have at least {MIN_TOKEN_CHARS} characters")));
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(wrong(
+        return Err(invalid(
             "the token is sent in an HTTP header, so use only ASCII letters, digits and punctuation",
         ));
     }
@@ -179,17 +178,17 @@ mod tests {
     const TOKEN: &str = "0123456789abcdef";
 
     #[test]
-    fn a_token_file_is_read_as_windows_saves_it() {
+    fn token_file_may_have_bom_crlf_or_utf16() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for text in [format!("\u{feff}{TOKEN}\r\n"), format!("{TOKEN}\r\n")] {
             let utf16 =
-                |bytes_of: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes_of).collect();
+                |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
             for bytes in
                 [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.clone().into_bytes()]
             {
                 std::fs::write(file.path(), &bytes).unwrap();
 
-                assert_eq!(token(file.path()).unwrap(), TOKEN, "{bytes:?}");
+                assert_eq!(read_token(file.path()).unwrap(), TOKEN, "{bytes:?}");
             }
         }
     }
@@ -206,17 +205,17 @@ mod tests {
         Peer::new(address.parse().unwrap())
     }
 
-    fn headers(all: &[(&'static str, &str)]) -> HeaderMap {
-        all.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
     }
 
-    fn status(answer: Result<(), Refusal>) -> u16 {
-        answer.map_or_else(|(status, _)| status.as_u16(), |()| 200)
+    fn status(result: Result<(), Rejection>) -> u16 {
+        result.map_or_else(|(status, _)| status.as_u16(), |()| 200)
     }
 
     #[test]
-    fn the_page_answers_to_addresses_and_to_its_own_names() {
-        let page = |host: &str| status(access(None, false).check_page(&headers(&[("host", host)])));
+    fn host_must_be_ip_address_or_known_name() {
+        let get = |host: &str| status(access(None, false).check_host(&headers(&[("host", host)])));
         for host in [
             "localhost",
             "LocalHost:9464",
@@ -225,29 +224,29 @@ mod tests {
             "10.0.0.7",
             "Locks.Example:80",
         ] {
-            assert_eq!(page(host), 200, "{host}");
+            assert_eq!(get(host), 200, "{host}");
         }
         for host in ["evil.example:9464", "", "localhost.evil.example", "127.0.0.1.evil.example"] {
-            assert_eq!(page(host), 403, "{host}");
+            assert_eq!(get(host), 403, "{host}");
         }
-        assert_eq!(status(access(None, false).check_page(&HeaderMap::new())), 403);
+        assert_eq!(status(access(None, false).check_host(&HeaderMap::new())), 403);
     }
 
     #[test]
-    fn a_host_may_be_given_as_the_address_of_the_page() {
+    fn page_host_may_be_given_as_url() {
         for address in ["Locks.Example", "locks.example:8443", "https://locks.example:8443/"] {
-            assert_eq!(bare_host(address), "locks.example", "{address}");
+            assert_eq!(normalize_host(address), "locks.example", "{address}");
         }
     }
 
     #[test]
-    fn pages_of_other_sites_get_no_data() {
-        let data = |more: (&'static str, &str)| {
-            let headers = headers(&[("host", "localhost:1"), more]);
+    fn cross_site_requests_are_rejected() {
+        let check = |extra: (&'static str, &str)| {
+            let headers = headers(&[("host", "localhost:1"), extra]);
             status(access(None, false).check_data(&peer("127.0.0.1:5"), &headers))
         };
-        assert_eq!(data(("origin", "http://localhost:1")), 200);
-        assert_eq!(data(("sec-fetch-site", "same-origin")), 200);
+        assert_eq!(check(("origin", "http://localhost:1")), 200);
+        assert_eq!(check(("sec-fetch-site", "same-origin")), 200);
         for foreign in [
             ("origin", "http://localhost:2"),
             ("origin", "http://evil.example"),
@@ -255,36 +254,36 @@ mod tests {
             ("sec-fetch-site", "cross-site"),
             ("sec-fetch-site", "same-site"),
         ] {
-            assert_eq!(data(foreign), 403, "{foreign:?}");
+            assert_eq!(check(foreign), 403, "{foreign:?}");
         }
     }
 
     #[test]
-    fn other_hosts_need_the_token_also_behind_a_proxy() {
-        let data = |token: Option<&str>, from: &str, more: &[(&'static str, &str)]| {
-            let headers = headers(&[&[("host", "localhost")][..], more].concat());
+    fn remote_and_proxied_clients_need_token() {
+        let check = |token: Option<&str>, from: &str, extra: &[(&'static str, &str)]| {
+            let headers = headers(&[&[("host", "localhost")][..], extra].concat());
             status(access(token, false).check_data(&peer(from), &headers))
         };
-        let right = [("authorization", "Bearer 0123456789abcdef")];
-        assert_eq!(data(None, "127.0.0.1:5", &[]), 200);
-        assert_eq!(data(None, "[::ffff:127.0.0.1]:5", &[]), 200);
-        assert_eq!(data(None, "10.0.0.7:5", &[]), 403);
-        assert_eq!(data(None, "127.0.0.1:5", &[("x-forwarded-for", "10.0.0.7")]), 403);
-        assert_eq!(data(Some(TOKEN), "10.0.0.7:5", &[]), 401);
+        let valid = [("authorization", "Bearer 0123456789abcdef")];
+        assert_eq!(check(None, "127.0.0.1:5", &[]), 200);
+        assert_eq!(check(None, "[::ffff:127.0.0.1]:5", &[]), 200);
+        assert_eq!(check(None, "10.0.0.7:5", &[]), 403);
+        assert_eq!(check(None, "127.0.0.1:5", &[("x-forwarded-for", "10.0.0.7")]), 403);
+        assert_eq!(check(Some(TOKEN), "10.0.0.7:5", &[]), 401);
         assert_eq!(
-            data(Some(TOKEN), "10.0.0.7:5", &[("authorization", "Bearer 0123456789abcdeg")]),
+            check(Some(TOKEN), "10.0.0.7:5", &[("authorization", "Bearer 0123456789abcdeg")]),
             401
         );
-        assert_eq!(data(Some(TOKEN), "10.0.0.7:5", &right), 200);
+        assert_eq!(check(Some(TOKEN), "10.0.0.7:5", &valid), 200);
     }
 
     #[test]
-    fn only_the_token_takes_locks_away_and_only_if_that_is_allowed() {
+    fn force_release_needs_token_and_allow_release() {
         let headers =
             headers(&[("host", "localhost"), ("authorization", "Bearer 0123456789abcdef")]);
         assert_eq!(status(access(Some(TOKEN), true).check_release(&headers)), 200);
         assert_eq!(status(access(Some(TOKEN), false).check_release(&headers)), 403);
-        let without = self::headers(&[("host", "localhost")]);
-        assert_eq!(status(access(Some(TOKEN), true).check_release(&without)), 401);
+        let no_token = self::headers(&[("host", "localhost")]);
+        assert_eq!(status(access(Some(TOKEN), true).check_release(&no_token)), 401);
     }
 }

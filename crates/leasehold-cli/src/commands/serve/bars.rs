@@ -1,6 +1,6 @@
 //! Holds and waits as timeline bars: their format in the dashboard and in the history file.
 
-use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, SeenClaim};
+use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, TrackedClaim};
 use crate::output::stderr::printable;
 use crate::output::view::millis;
 use leasehold::ClaimState;
@@ -48,33 +48,33 @@ pub struct ClaimBar {
 
 impl ClaimBar {
     /// Returns the bar of an ongoing claim.
-    pub fn of(role: ClaimRole, seen: &SeenClaim) -> ClaimBar {
-        let info = &seen.info;
-        let about = info.about.as_ref();
+    pub fn new(role: ClaimRole, tracked: &TrackedClaim) -> ClaimBar {
+        let info = &tracked.info;
+        let client = info.about.as_ref();
         ClaimBar {
             role,
-            from: millis(seen.began),
-            to: seen.lease_end.map(millis),
+            from: millis(tracked.began),
+            to: tracked.lease_end.map(millis),
             end: None,
             outcome: None,
             cause: None,
-            is_overdue: role == ClaimRole::Holds && seen.has_stopped_renewing(),
+            is_overdue: role == ClaimRole::Holds && tracked.has_stopped_renewing(),
             state: info.state,
             claim: info.claim.map(|claim| claim.to_string()),
             token: info.token.map(|token| token.to_string()),
             permits: info.permits,
-            host: about.map(|about| about.host.clone()),
-            pid: about.map(|about| about.pid),
-            program: about.map(|about| about.program.clone()),
-            label: about.and_then(|about| about.label.clone()),
+            host: client.map(|client| client.host.clone()),
+            pid: client.map(|client| client.pid),
+            program: client.map(|client| client.program.clone()),
+            label: client.and_then(|client| client.label.clone()),
             foreign: info.foreign.clone(),
         }
     }
 
     /// Returns the bar of a claim that has ended.
-    pub fn of_ended(ended: &EndedClaim) -> ClaimBar {
+    pub fn from_ended(ended: &EndedClaim) -> ClaimBar {
         let to = Some(millis(ended.at.max(ended.claim.began)));
-        let mut bar = ClaimBar { to, is_overdue: false, ..ClaimBar::of(ended.role, &ended.claim) };
+        let mut bar = ClaimBar { to, is_overdue: false, ..ClaimBar::new(ended.role, &ended.claim) };
         bar.set_ending(ended.ending);
         bar
     }
@@ -92,7 +92,7 @@ impl ClaimBar {
     }
 
     /// Describes the process that made the claim.
-    pub fn process(&self) -> String {
+    pub fn client_text(&self) -> String {
         let (Some(program), Some(host), Some(pid)) = (&self.program, &self.host, self.pid) else {
             return if self.foreign.is_some() { "a foreign client" } else { "an unknown client" }
                 .into();
@@ -105,7 +105,7 @@ impl ClaimBar {
     }
 
     /// Returns how long an ended claim lasted, in milliseconds.
-    pub fn lasted(&self) -> u64 {
+    pub fn duration_ms(&self) -> u64 {
         self.to.unwrap_or(self.from).saturating_sub(self.from)
     }
 }

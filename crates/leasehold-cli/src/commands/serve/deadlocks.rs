@@ -3,39 +3,39 @@
 //! A store tracks clients, not threads, and a service may lead one election while it is a standby
 //! in another. So a wait counts only if its client has published a notice that it is blocked.
 
-use crate::monitor::{History, LockHistory, SeenClaim, Snapshot};
+use crate::monitor::{LockTracker, Snapshot, TrackedClaim, Tracker};
 use leasehold::{ClaimInfo, ClaimState, Notice, ResourceName};
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// How long each wait in a cycle must last before the cycle is reported.
-const STUCK: Duration = Duration::from_secs(10);
+const MIN_WAIT_TIME: Duration = Duration::from_secs(10);
 
 /// The tolerance when the start times of two claims are compared.
-const SLACK: Duration = Duration::from_millis(500);
+const START_MARGIN: Duration = Duration::from_millis(500);
 
 /// A waiter, and the holder that it waits for.
 #[derive(Clone, Copy, Debug)]
-pub struct WaitsFor<'h> {
+pub struct WaitEdge<'h> {
     /// The lock.
     pub resource: &'h ResourceName,
     /// The waiter. Its client, or an outer run, is the holder of the previous edge.
-    pub waiter: &'h SeenClaim,
+    pub waiter: &'h TrackedClaim,
     /// The holder.
-    pub holder: &'h SeenClaim,
+    pub holder: &'h TrackedClaim,
 }
 
 /// Finds the cycles among the waits that are known to block.
 #[derive(Debug, Default)]
-pub struct Deadlocks {
+pub struct DeadlockDetector {
     /// For each blocked client, the clients that its wait blocks: itself and its outer runs.
     blocked: HashMap<u64, Vec<u64>>,
 }
 
 struct LongWait<'h> {
     resource: &'h ResourceName,
-    lock: &'h LockHistory,
-    waiter: &'h SeenClaim,
+    lock: &'h LockTracker,
+    waiter: &'h TrackedClaim,
     /// False once it is known that no stuck holder prevents the grant.
     is_stuck: bool,
 }
@@ -47,20 +47,22 @@ struct WaitGraph<'h> {
     blocking: HashMap<u64, Vec<usize>>,
 }
 
-impl Deadlocks {
+impl DeadlockDetector {
     /// Reads the notices of a snapshot.
-    pub fn new(snapshot: &Snapshot) -> Deadlocks {
-        let notices =
-            snapshot.notices.iter().filter_map(|(notice, by)| Some((notice, by.claim?.client())));
+    pub fn new(snapshot: &Snapshot) -> DeadlockDetector {
+        let notices = snapshot
+            .notices
+            .iter()
+            .filter_map(|(notice, info)| Some((notice, info.claim?.client())));
         let posters = notices.clone().filter(|(notice, _)| **notice == Notice::Blocked);
-        let mut blocked: HashMap<_, _> = posters.map(|(_, own)| (own, vec![own])).collect();
-        for (notice, own) in notices {
+        let mut blocked: HashMap<_, _> = posters.map(|(_, id)| (id, vec![id])).collect();
+        for (notice, id) in notices {
             // Earlier versions post this alone, also for a run in the background.
-            if let (Notice::Inside(outer), Some(all)) = (notice, blocked.get_mut(&own)) {
-                all.push(outer.client());
+            if let (Notice::Inside(outer), Some(clients)) = (notice, blocked.get_mut(&id)) {
+                clients.push(outer.client());
             }
         }
-        Deadlocks { blocked }
+        DeadlockDetector { blocked }
     }
 
     /// Returns true if the waiter is known to be blocked. Any other waiter may be a standby.
@@ -69,73 +71,74 @@ impl Deadlocks {
     }
 
     /// Returns the cycles. Each starts with the lock whose name sorts first.
-    pub fn cycles<'h>(&self, history: &'h History, now: Duration) -> Vec<Vec<WaitsFor<'h>>> {
+    pub fn cycles<'h>(&self, tracker: &'h Tracker, now: Duration) -> Vec<Vec<WaitEdge<'h>>> {
         let mut graph = WaitGraph::default();
-        for (resource, lock) in history.locks() {
-            for waiter in lock.waits.iter().filter(|waiter| waiter.began + STUCK <= now) {
-                let Some(all) = client(waiter).and_then(|own| self.blocked.get(&own)) else {
+        for (resource, lock) in tracker.locks() {
+            for waiter in lock.waits.iter().filter(|waiter| waiter.began + MIN_WAIT_TIME <= now) {
+                let Some(clients) = client_id(waiter).and_then(|id| self.blocked.get(&id)) else {
                     continue;
                 };
-                for &blocked in all {
+                for &blocked in clients {
                     graph.blocking.entry(blocked).or_default().push(graph.waits.len());
                 }
                 graph.waits.push(LongWait { resource, lock, waiter, is_stuck: true });
             }
         }
-        graph.keep_stuck();
+        graph.retain_stuck();
         graph.cycles()
     }
 }
 
 impl<'h> WaitGraph<'h> {
     /// Unmarks the waits that can finish, until only mutually dependent ones remain.
-    fn keep_stuck(&mut self) {
+    fn retain_stuck(&mut self) {
         let mut has_changed = true;
         while std::mem::take(&mut has_changed) {
-            for at in 0..self.waits.len() {
-                if self.waits[at].is_stuck && self.next(at).is_none() {
-                    (self.waits[at].is_stuck, has_changed) = (false, true);
+            for index in 0..self.waits.len() {
+                if self.waits[index].is_stuck && self.blocker(index).is_none() {
+                    (self.waits[index].is_stuck, has_changed) = (false, true);
                 }
             }
         }
     }
 
     /// Returns a stuck holder that prevents this grant, and the index of the holder's own wait.
-    fn next(&self, at: usize) -> Option<(&'h SeenClaim, usize)> {
-        let LongWait { lock, waiter, .. } = self.waits[at];
-        let stuck = |holder: &'h SeenClaim| {
+    fn blocker(&self, index: usize) -> Option<(&'h TrackedClaim, usize)> {
+        let LongWait { lock, waiter, .. } = self.waits[index];
+        let if_stuck = |holder: &'h TrackedClaim| {
             let is_alive = matches!(holder.info.state, ClaimState::Live | ClaimState::Detached)
                 && !holder.has_stopped_renewing();
             let owner =
-                client(holder).filter(|&owner| is_alive && Some(owner) != client(waiter))?;
+                client_id(holder).filter(|&owner| is_alive && Some(owner) != client_id(waiter))?;
             let blocks = |&&next: &&usize| {
-                self.waits[next].is_stuck && holder.began <= self.waits[next].waiter.began + SLACK
+                self.waits[next].is_stuck
+                    && holder.began <= self.waits[next].waiter.began + START_MARGIN
             };
             Some((holder, *self.blocking.get(&owner)?.iter().find(blocks)?))
         };
-        let permits = |claim: &SeenClaim| claim.info.permits.unwrap_or(1);
-        let mut stuck = lock.holds.iter().filter_map(stuck).peekable();
+        let permits = |claim: &TrackedClaim| claim.info.permits.unwrap_or(1);
+        let mut stuck = lock.holds.iter().filter_map(if_stuck).peekable();
         let first = *stuck.peek()?;
         let taken: u32 = stuck.map(|(holder, _)| permits(holder)).sum();
         (taken.saturating_add(permits(waiter)) > lock.permits.unwrap_or(1)).then_some(first)
     }
 
-    fn cycles(&self) -> Vec<Vec<WaitsFor<'h>>> {
+    fn cycles(&self) -> Vec<Vec<WaitEdge<'h>>> {
         let mut cycles = Vec::new();
         // For each wait: the start of the first walk that reached it, and its position in that
         // walk.
-        let mut reached = vec![None; self.waits.len()];
-        for start in (0..self.waits.len()).filter(|&at| self.waits[at].is_stuck) {
-            let (mut at, mut path) = (start, Vec::new());
-            while let (None, Some((holder, next))) = (reached[at], self.next(at)) {
-                let LongWait { resource, waiter, .. } = self.waits[at];
-                reached[at] = Some((start, path.len()));
-                path.push(WaitsFor { resource, waiter, holder });
-                at = next;
+        let mut visited = vec![None; self.waits.len()];
+        for start in (0..self.waits.len()).filter(|&index| self.waits[index].is_stuck) {
+            let (mut index, mut path) = (start, Vec::new());
+            while let (None, Some((holder, next))) = (visited[index], self.blocker(index)) {
+                let LongWait { resource, waiter, .. } = self.waits[index];
+                visited[index] = Some((start, path.len()));
+                path.push(WaitEdge { resource, waiter, holder });
+                index = next;
             }
-            if let Some((_, entry)) = reached[at].filter(|&(walk, _)| walk == start) {
+            if let Some((_, entry)) = visited[index].filter(|&(walk, _)| walk == start) {
                 let mut cycle = path.split_off(entry);
-                let first = (0..cycle.len()).min_by_key(|&at| cycle[at].resource.as_str());
+                let first = (0..cycle.len()).min_by_key(|&index| cycle[index].resource.as_str());
                 cycle.rotate_left(first.unwrap_or(0));
                 cycles.push(cycle);
             }
@@ -144,80 +147,81 @@ impl<'h> WaitGraph<'h> {
     }
 }
 
-fn client(claim: &SeenClaim) -> Option<u64> {
+fn client_id(claim: &TrackedClaim) -> Option<u64> {
     Some(claim.info.claim?.client())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use crate::monitor::fixtures::{claim, lock_with, snapshot};
     use leasehold::{ClaimId, Inspection};
 
     /// A client, and the age of its claim in seconds.
-    type Aged = (u64, u64);
+    type IdAge = (u64, u64);
 
-    fn lock(name: &str, holders: &[Aged], waiters: &[Aged]) -> Inspection {
-        let all =
-            |aged: &[Aged]| aged.iter().map(|it| claim(it.0, it.1, [it.1 * 1000, 0])).collect();
-        lock_of(name, all(holders), all(waiters))
+    fn lock(name: &str, holders: &[IdAge], waiters: &[IdAge]) -> Inspection {
+        let infos =
+            |ages: &[IdAge]| ages.iter().map(|it| claim(it.0, it.1, [it.1 * 1000, 0])).collect();
+        lock_with(name, infos(holders), infos(waiters))
     }
 
     /// Returns each cycle's locks. Clients below 10 are blocked. `nested` has (outer, inner) pairs.
-    fn cycles(all: Vec<Inspection>, nested: &[(u64, u64)]) -> Vec<String> {
-        let by = |client| claim(client, 1, [0, 0]);
-        let inside = nested.iter().map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), by(it.1)));
-        let notices = inside.chain((0..10).map(|client| (Notice::Blocked, by(client)))).collect();
-        let snapshot = Snapshot { notices, ..snapshot(1_000_000, all) };
-        let mut history = History::new(STUCK);
-        history.absorb(&snapshot);
+    fn cycles(locks: Vec<Inspection>, nested: &[(u64, u64)]) -> Vec<String> {
+        let info = |client| claim(client, 1, [0, 0]);
+        let inside = nested.iter().map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), info(it.1)));
+        let notices = inside.chain((0..10).map(|client| (Notice::Blocked, info(client)))).collect();
+        let snapshot = Snapshot { notices, ..snapshot(1_000_000, locks) };
+        let mut tracker = Tracker::new(MIN_WAIT_TIME);
+        tracker.update(&snapshot);
         let names =
-            |cycle: Vec<WaitsFor>| cycle.iter().map(|step| step.resource.as_str()).collect();
-        let deadlocks = Deadlocks::new(&snapshot);
-        deadlocks.cycles(&history, snapshot.when.answered).into_iter().map(names).collect()
+            |cycle: Vec<WaitEdge>| cycle.iter().map(|step| step.resource.as_str()).collect();
+        let deadlocks = DeadlockDetector::new(&snapshot);
+        deadlocks.cycles(&tracker, snapshot.time.received).into_iter().map(names).collect()
     }
 
-    fn crosswise(held: u64, waited: u64) -> Vec<Inspection> {
+    fn two_lock_cycle(held: u64, waited: u64) -> Vec<Inspection> {
         vec![lock("b", &[(2, held)], &[(1, waited)]), lock("a", &[(1, held)], &[(2, waited)])]
     }
 
     #[test]
-    fn a_cycle_is_reported_once_it_has_lasted_and_without_its_bystanders() {
-        let three = vec![
+    fn cycle_is_reported_after_delay_without_other_waiters() {
+        let three_locks = vec![
             lock("c", &[(3, 20)], &[(2, 15), (9, 15)]),
             lock("a", &[(1, 20)], &[(3, 15)]),
             lock("b", &[(2, 20)], &[(1, 15)]),
             lock("d", &[(9, 20)], &[(8, 15)]),
         ];
 
-        assert_eq!(cycles(crosswise(20, 9), &[]), [""; 0]);
-        assert_eq!(cycles(crosswise(20, 10), &[]), ["ab"]);
-        assert_eq!(cycles(three, &[]), ["abc"]);
+        assert_eq!(cycles(two_lock_cycle(20, 9), &[]), [""; 0]);
+        assert_eq!(cycles(two_lock_cycle(20, 10), &[]), ["ab"]);
+        assert_eq!(cycles(three_locks, &[]), ["abc"]);
     }
 
     #[test]
-    fn a_nested_run_blocks_the_run_around_it() {
-        let all = || vec![lock("a", &[(1, 20)], &[(4, 15)]), lock("b", &[(2, 20)], &[(3, 15)])];
+    fn nested_run_blocks_outer_run() {
+        let locks = || vec![lock("a", &[(1, 20)], &[(4, 15)]), lock("b", &[(2, 20)], &[(3, 15)])];
 
-        assert_eq!(cycles(all(), &[(1, 3)]), [""; 0]);
-        assert_eq!(cycles(all(), &[(1, 3), (2, 4)]), ["ab"]);
+        assert_eq!(cycles(locks(), &[(1, 3)]), [""; 0]);
+        assert_eq!(cycles(locks(), &[(1, 3), (2, 4)]), ["ab"]);
     }
 
     #[test]
-    fn a_cycle_through_a_client_that_may_not_be_blocked_is_none() {
-        let all = vec![lock("a", &[(1, 900)], &[(11, 800)]), lock("b", &[(11, 900)], &[(1, 800)])];
+    fn cycle_through_possible_standby_is_ignored() {
+        let locks =
+            vec![lock("a", &[(1, 900)], &[(11, 800)]), lock("b", &[(11, 900)], &[(1, 800)])];
 
-        assert_eq!(cycles(all, &[(11, 11)]), [""; 0]);
+        assert_eq!(cycles(locks, &[(11, 11)]), [""; 0]);
     }
 
     #[test]
-    fn a_semaphore_is_deadlocked_only_if_stuck_holders_leave_too_few_permits() {
-        let wanting = |permits| {
+    fn semaphore_deadlocks_only_if_too_few_permits_remain() {
+        let cycles_for = |permits| {
             let mut pool = lock("a", &[(1, 20), (3, 20)], &[(2, 15)]);
             (pool.permits, pool.waiters[0].permits) = (Some(2), Some(permits));
             cycles(vec![pool, lock("b", &[(2, 20)], &[(1, 15)])], &[])
         };
 
-        assert_eq!((wanting(1), wanting(2)), (vec![], vec!["ab".to_owned()]));
+        assert_eq!((cycles_for(1), cycles_for(2)), (vec![], vec!["ab".to_owned()]));
     }
 }

@@ -1,10 +1,10 @@
 //! The file that persists the dashboard's history across restarts.
 
 use super::bars::ClaimBar;
-use super::past::Past;
-use super::records::{Kept, Records};
+use super::history::History;
+use super::incidents::{Incident, IncidentKind, Incidents};
+use super::records::{Records, SavedState};
 use super::samples::Samples;
-use super::troubles::{Trouble, TroubleKind, Troubles};
 use crate::output::fault::Fault;
 use crate::output::file::write_file;
 use crate::output::stderr::print_message;
@@ -16,16 +16,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Only this user may read which process held which lock.
-const PRIVATE: u32 = 0o600;
+const FILE_MODE: u32 = 0o600;
 
 /// The file format. Version 0.1 skips unknown fields but rejects unknown incident kinds, so those
 /// are in `other_troubles`.
 #[derive(Serialize, Deserialize)]
 struct StoredHistory<'r> {
     locks: Cow<'r, HashMap<String, VecDeque<ClaimBar>>>,
-    troubles: Vec<Trouble>,
+    troubles: Vec<Incident>,
     #[serde(default)]
-    other_troubles: Vec<Trouble>,
+    other_troubles: Vec<Incident>,
     #[serde(default)]
     samples: Samples,
     #[serde(default)]
@@ -40,53 +40,54 @@ pub struct HistoryFile {
 }
 
 /// Far above the largest possible history.
-const MAX_MIB: u64 = 256;
+const MAX_FILE_MIB: u64 = 256;
 
 impl HistoryFile {
     /// Opens the file, which is created if it is missing, and loads its history.
     ///
     /// # Errors
     /// Bad usage, if the file is unreadable or has other content, which a save would overwrite.
-    pub fn open(path: &Path) -> Result<(HistoryFile, Kept), Fault> {
-        let wrong = |why: String| Fault::usage(format!("--history {}: {why}", path.display()));
+    pub fn open(path: &Path) -> Result<(HistoryFile, SavedState), Fault> {
+        let invalid = |msg: String| Fault::usage(format!("--history {}: {msg}", path.display()));
         let file = HistoryFile { path: path.to_owned(), has_failed: false };
-        let mut text = Vec::new();
-        let read = match leasehold::open_text(path, MAX_MIB) {
+        let mut json = Vec::new();
+        let result = match leasehold::open_text(path, MAX_FILE_MIB) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                write_file(path, b"", Some(PRIVATE))
+                write_file(path, b"", Some(FILE_MODE))
             }
-            opened => opened.and_then(|mut file| file.read_to_end(&mut text)).map(drop),
+            opened => opened.and_then(|mut file| file.read_to_end(&mut json)).map(drop),
         };
-        read.map_err(|error| wrong(error.to_string()))?;
-        if text.is_empty() {
-            return Ok((file, Kept::default()));
+        result.map_err(|error| invalid(error.to_string()))?;
+        if json.is_empty() {
+            return Ok((file, SavedState::default()));
         }
-        let mut read: StoredHistory = serde_json::from_slice(&text)
-            .map_err(|error| wrong(format!("not a Leasehold history file ({error})")))?;
-        read.troubles.append(&mut read.other_troubles);
-        let outage = read.troubles.iter().find(|it| it.kind == TroubleKind::StoreDown && it.is_now);
+        let mut data: StoredHistory = serde_json::from_slice(&json)
+            .map_err(|error| invalid(format!("not a Leasehold history file ({error})")))?;
+        data.troubles.append(&mut data.other_troubles);
+        let outage =
+            data.troubles.iter().find(|it| it.kind == IncidentKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
-        let StoredHistory { locks, troubles, samples, open_holds, .. } = read;
-        let past = Past { locks: locks.into_owned(), ..Past::default() };
-        let incidents = Troubles::kept(troubles);
-        Ok((file, Kept { past, troubles: incidents, samples, open_holds, outage }))
+        let StoredHistory { locks, troubles, samples, open_holds, .. } = data;
+        let history = History { locks: locks.into_owned(), ..History::default() };
+        let incidents = Incidents::from_saved(troubles);
+        Ok((file, SavedState { history, incidents, samples, open_holds, outage }))
     }
 
     /// Returns the content of the file for `records`.
-    pub fn text(records: &Records) -> Vec<u8> {
-        let troubles = records.troubles.sorted().into_iter().cloned();
-        let (troubles, other_troubles) = troubles.partition(|one| one.kind.is_in_first_format());
-        let (locks, samples) = (Cow::Borrowed(&records.past.locks), records.samples.clone());
+    pub fn serialize(records: &Records) -> Vec<u8> {
+        let incidents = records.incidents.sorted().into_iter().cloned();
+        let (troubles, other_troubles) = incidents.partition(|it| it.kind.is_in_v0_1());
+        let (locks, samples) = (Cow::Borrowed(&records.history.locks), records.samples.clone());
         let open_holds = records.open_holds();
         let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
         serde_json::to_vec(&stored).expect("strings and numbers always serialize")
     }
 
     /// Replaces the file atomically. Of consecutive errors, only the first is logged.
-    pub async fn write(&mut self, text: Vec<u8>) {
+    pub async fn write(&mut self, json: Vec<u8>) {
         let path = self.path.clone();
         let written =
-            tokio::task::spawn_blocking(move || write_file(&path, &text, Some(PRIVATE))).await;
+            tokio::task::spawn_blocking(move || write_file(&path, &json, Some(FILE_MODE))).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         if let Err(error) = &written
             && !self.has_failed

@@ -16,26 +16,26 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
-const ROOM: u64 = 256;
+const MAX_CONNECTIONS: u64 = 256;
 
 /// Bounds a request with its response, and the idle time of a connection. Longer than both an
 /// inspection and the scrape timeout of Prometheus.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A listener that limits the number of connections and gives each a timeout.
 pub struct LimitedListener {
     listener: TcpListener,
-    room: usize,
+    capacity: usize,
     /// The open connections, the oldest first. Dropping an entry closes its connection.
-    inside: VecDeque<oneshot::Sender<()>>,
+    connections: VecDeque<oneshot::Sender<()>>,
 }
 
 impl LimitedListener {
     /// Wraps a listener. Its connections use at most half of the process's file limit.
     pub fn new(listener: TcpListener) -> LimitedListener {
-        let files = file_limit().unwrap_or(u64::MAX);
-        let room = (files / 2).clamp(1, ROOM) as usize;
-        LimitedListener { listener, room, inside: VecDeque::new() }
+        let max_files = file_limit().unwrap_or(u64::MAX);
+        let capacity = (max_files / 2).clamp(1, MAX_CONNECTIONS) as usize;
+        LimitedListener { listener, capacity, connections: VecDeque::new() }
     }
 }
 
@@ -45,17 +45,17 @@ impl Listener for LimitedListener {
 
     async fn accept(&mut self) -> (LimitedConnection, SocketAddr) {
         let (stream, address) = Listener::accept(&mut self.listener).await;
-        self.inside.retain(|visitor| !visitor.is_closed());
-        if self.inside.len() >= self.room {
+        self.connections.retain(|sender| !sender.is_closed());
+        if self.connections.len() >= self.capacity {
             // Evict the oldest. If new connections waited instead, stalled ones could block them
             // all.
-            self.inside.pop_front();
+            self.connections.pop_front();
         }
-        let (stays, is_out) = oneshot::channel();
-        self.inside.push_back(stays);
-        let (end, peer) = (Box::pin(sleep(PATIENCE)), Peer::new(address));
+        let (sender, evicted) = oneshot::channel();
+        self.connections.push_back(sender);
+        let (timer, peer) = (Box::pin(sleep(REQUEST_TIMEOUT)), Peer::new(address));
         (
-            LimitedConnection { stream, end, is_out, is_over: false, was_answered: false, peer },
+            LimitedConnection { stream, timer, evicted, is_closed: false, responded: false, peer },
             address,
         )
     }
@@ -70,18 +70,18 @@ impl Listener for LimitedListener {
 pub struct Peer {
     /// Its address.
     pub address: SocketAddr,
-    is_endless: Arc<AtomicBool>,
+    is_unlimited: Arc<AtomicBool>,
 }
 
 impl Peer {
     /// A client whose connection has a timeout.
     pub fn new(address: SocketAddr) -> Peer {
-        Peer { address, is_endless: Arc::default() }
+        Peer { address, is_unlimited: Arc::default() }
     }
 
     /// Disables the timeout of the connection, for a streamed or slow response.
-    pub fn lift_limit(&self) {
-        self.is_endless.store(true, Ordering::Relaxed);
+    pub fn disable_timeout(&self) {
+        self.is_unlimited.store(true, Ordering::Relaxed);
     }
 }
 
@@ -94,26 +94,26 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Peer {
 /// A connection that is closed after a timeout, even if its client keeps it open.
 pub struct LimitedConnection {
     stream: TcpStream,
-    end: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
     /// True if a response was written, so the next bytes begin a new request.
-    was_answered: bool,
+    responded: bool,
     /// Completes when the listener evicts this connection to make room for another.
-    is_out: oneshot::Receiver<()>,
-    is_over: bool,
+    evicted: oneshot::Receiver<()>,
+    is_closed: bool,
     peer: Peer,
 }
 
 impl LimitedConnection {
     /// Fails after the timeout or an eviction. Otherwise registers the task to be woken by either.
-    fn in_time(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.peer.is_endless.load(Ordering::Relaxed) {
-            self.end.as_mut().reset(Instant::now() + PATIENCE);
+    fn check_timeout(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.peer.is_unlimited.load(Ordering::Relaxed) {
+            self.timer.as_mut().reset(Instant::now() + REQUEST_TIMEOUT);
         }
         // A future that has completed must not be polled again.
-        self.is_over = self.is_over
-            || self.end.as_mut().poll(cx).is_ready()
-            || Pin::new(&mut self.is_out).poll(cx).is_ready();
-        if self.is_over { Err(ErrorKind::TimedOut.into()) } else { Ok(()) }
+        self.is_closed = self.is_closed
+            || self.timer.as_mut().poll(cx).is_ready()
+            || Pin::new(&mut self.evicted).poll(cx).is_ready();
+        if self.is_closed { Err(ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 }
 
@@ -127,13 +127,11 @@ impl AsyncRead for LimitedConnection {
         let before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer);
         // Only a request's first bytes reset the timer, so sending slowly does not extend it.
-        if read.is_ready()
-            && buffer.filled().len() > before
-            && std::mem::take(&mut this.was_answered)
+        if read.is_ready() && buffer.filled().len() > before && std::mem::take(&mut this.responded)
         {
-            this.end.as_mut().reset(Instant::now() + PATIENCE);
+            this.timer.as_mut().reset(Instant::now() + REQUEST_TIMEOUT);
         }
-        this.in_time(cx)?;
+        this.check_timeout(cx)?;
         read
     }
 }
@@ -145,14 +143,14 @@ impl AsyncWrite for LimitedConnection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        this.in_time(cx)?;
-        this.was_answered = true;
+        this.check_timeout(cx)?;
+        this.responded = true;
         Pin::new(&mut this.stream).poll_write(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        this.in_time(cx)?;
+        this.check_timeout(cx)?;
         Pin::new(&mut this.stream).poll_flush(cx)
     }
 

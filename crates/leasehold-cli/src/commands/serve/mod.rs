@@ -3,17 +3,17 @@
 mod access;
 mod bars;
 mod deadlocks;
+mod history;
 mod history_file;
+mod incidents;
 mod listener;
 mod monitor;
 mod order;
 mod page;
-mod past;
 mod records;
 mod samples;
 mod state;
 mod store_metrics;
-mod troubles;
 mod views;
 mod watcher;
 
@@ -41,9 +41,9 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use watcher::Watcher;
 
-const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-const FAREWELL: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves until a termination signal arrives.
 pub fn serve(args: Serve) -> Result<Code, Fault> {
@@ -55,10 +55,10 @@ pub fn serve(args: Serve) -> Result<Code, Fault> {
 
 /// Rejects `9464` and `:9464`, which do not say which hosts may connect.
 fn check_address(listen: &str) -> Result<(), Fault> {
-    let is_whole = listen
+    let is_complete = listen
         .rsplit_once(':')
         .is_some_and(|(host, port)| !["", "*"].contains(&host) && port.parse::<u16>().is_ok());
-    if is_whole {
+    if is_complete {
         return Ok(());
     }
     Err(Fault::usage(format!(
@@ -67,10 +67,10 @@ fn check_address(listen: &str) -> Result<(), Fault> {
 }
 
 async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
-    let ended = shutdown_signal().map_err(os_fault)?;
-    let wrong = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
-    let listener = TcpListener::bind(&args.listen).await.map_err(wrong)?;
-    let address = listener.local_addr().map_err(wrong)?;
+    let signal = shutdown_signal().map_err(os_fault)?;
+    let invalid = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
+    let listener = TcpListener::bind(&args.listen).await.map_err(invalid)?;
+    let address = listener.local_addr().map_err(invalid)?;
     let monitor = StoreMonitor::start(store.clone()).await?;
     let (watcher, file) = Watcher::new(monitor, args.pattern, args.history.as_deref())?;
     if !args.store.quiet {
@@ -79,7 +79,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     }
     let server = ServerState {
         watcher: Arc::clone(&watcher),
-        max: args.max,
+        max_locks: args.max,
         access,
         store,
         findings: Mutex::default(),
@@ -90,47 +90,47 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     let serving =
         axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(graceful);
     let mut code = exit::OK;
-    let ending = async {
-        code = Code::from_shutdown(ended.await);
-        watcher.end();
+    let shutdown = async {
+        code = Code::from_shutdown(signal.await);
+        watcher.shutdown();
         // In-flight requests may finish, but cannot delay the exit beyond the timeout.
         let _ = notify.send(());
-        sleep(FAREWELL).await;
+        sleep(SHUTDOWN_TIMEOUT).await;
     };
-    let answering = async {
-        let done = tokio::select! {
-            done = serving => done,
-            () = ending => Ok(()),
+    let server_task = async {
+        let result = tokio::select! {
+            result = serving => result,
+            () = shutdown => Ok(()),
         };
-        watcher.end();
-        done
+        watcher.shutdown();
+        result
     };
-    let (done, ()) = join(answering, watcher.run(file)).await;
-    done.map_err(os_fault)?;
+    let (result, ()) = join(server_task, watcher.run(file)).await;
+    result.map_err(os_fault)?;
     watcher.monitor.disconnect().await;
     Ok(code)
 }
 
 fn routes(server: ServerState) -> Router {
     let routes = Router::new().route("/metrics", get(metrics)).route("/healthz", get(health));
-    routes.fallback(page::page).with_state(Arc::new(server))
+    routes.fallback(page::handle).with_state(Arc::new(server))
 }
 
 async fn metrics(State(server): State<Arc<ServerState>>) -> Response {
     let is_slow = server.watcher.records().is_slow();
-    let mut snapshot = server.watcher.monitor.inspect(is_slow).await;
-    if let Ok(Some(locks)) = &mut snapshot.seen {
-        locks.retain(|lock| server.watcher.shows(lock.resource.as_str()));
+    let mut scrape = server.watcher.monitor.scrape(is_slow).await;
+    if let Ok(Some(locks)) = &mut scrape.locks {
+        locks.retain(|lock| server.watcher.is_shown(lock.resource.as_str()));
     }
     let now = server.watcher.clock.now();
-    let text = store_metrics::rendered(snapshot, &server.watcher.records(), server.max, now)
-        + &server.watcher.monitor.own_metrics();
-    ([(header::CONTENT_TYPE, TEXT)], text).into_response()
+    let text = store_metrics::to_text(scrape, &server.watcher.records(), server.max_locks, now)
+        + &server.watcher.monitor.process_metrics();
+    ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text).into_response()
 }
 
 async fn health(State(server): State<Arc<ServerState>>) -> Response {
-    match server.watcher.monitor.is_up().await {
+    match server.watcher.monitor.check_health().await {
         Ok(()) => "ok\n".into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
     }
 }

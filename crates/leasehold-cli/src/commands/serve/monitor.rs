@@ -14,37 +14,37 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// Longer than the library's request timeout, and shorter than the scrape timeout of Prometheus.
-const LIMIT: Duration = Duration::from_secs(3);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Includes the time to connect.
-const REVOKE_LIMIT: Duration = Duration::from_secs(15);
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long startup waits for the store before it continues without it.
-const START: Duration = Duration::from_secs(3);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The name that a health check inspects. Users may still use it for a lock.
-const PROBE: &str = "leasehold:healthz";
+const PROBE_NAME: &str = "leasehold:healthz";
 
 /// The result of listing the locks for `/metrics`, and how long that took.
-pub struct StoreSnapshot {
+pub struct Scrape {
     /// All locks; `None` if the store is up but takes too long to list them.
-    pub seen: Result<Option<Vec<Inspection>>, String>,
-    pub took: Duration,
+    pub locks: Result<Option<Vec<Inspection>>, String>,
+    pub duration: Duration,
 }
 
 /// Inspects the store.
 pub struct StoreMonitor {
     store: Store,
-    state: Arc<Mutex<StoreState>>,
-    own: PrometheusHandle,
+    state: Arc<Mutex<ConnectState>>,
+    exporter: PrometheusHandle,
     scrapes: Counter,
     failures: Counter,
 }
 
 /// The client, or the reason why it is not connected.
-type StoreState = Result<Client, String>;
+type ConnectState = Result<Client, String>;
 
 impl StoreMonitor {
     /// Starts to connect. Returns after the first attempt, or after [`STARTUP_TIMEOUT`].
@@ -54,42 +54,42 @@ impl StoreMonitor {
     pub async fn start(store: Store) -> Result<StoreMonitor, Fault> {
         let builder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS);
         let recorder = Arc::new(builder.expect("there are buckets").build_recorder());
-        let adapter =
+        let observer =
             Arc::new(Metrics::on(Arc::clone(&recorder) as Arc<dyn Recorder + Send + Sync>));
-        adapter.register();
-        let own = recorder.handle();
-        let counter = |name: &'static str, meaning: &'static str| {
+        observer.register();
+        let exporter = recorder.handle();
+        let counter = |name: &'static str, help: &'static str| {
             with_local_recorder(&*recorder, || {
-                describe_counter!(name, meaning);
+                describe_counter!(name, help);
                 counter!(name)
             })
         };
         let scrapes = counter("leasehold_store_scrapes_total", "Store queries for /metrics");
         let failures = counter("leasehold_store_scrape_errors_total", "Store queries that failed");
         let state = Arc::new(Mutex::new(Err("not connected yet".into())));
-        let (sender, first) = tokio::sync::oneshot::channel();
-        tokio::spawn(connect(store.clone(), adapter, Arc::clone(&state), sender));
-        match timeout(START, first).await {
+        let (sender, first_attempt) = tokio::sync::oneshot::channel();
+        tokio::spawn(connect(store.clone(), observer, Arc::clone(&state), sender));
+        match timeout(STARTUP_TIMEOUT, first_attempt).await {
             Ok(Ok(Some(fault))) => Err(fault),
-            _ => Ok(StoreMonitor { store, state, own, scrapes, failures }),
+            _ => Ok(StoreMonitor { store, state, exporter, scrapes, failures }),
         }
     }
 
     /// Lists the locks in use. If that `is_slow` or times out, only checks that the store is up.
-    pub async fn inspect(&self, is_slow: bool) -> StoreSnapshot {
-        let begun = Instant::now();
-        let seen = async {
-            if !is_slow && let Ok(listed) = timeout(LIMIT, self.client()?.list()).await {
+    pub async fn scrape(&self, is_slow: bool) -> Scrape {
+        let start = Instant::now();
+        let locks = async {
+            if !is_slow && let Ok(listed) = timeout(INSPECT_TIMEOUT, self.client()?.list()).await {
                 return listed.map(Some).map_err(|error| Fault::from(error).message);
             }
-            self.is_up().await.map(|()| None)
+            self.check_health().await.map(|()| None)
         };
-        let seen = seen.await;
+        let locks = locks.await;
         self.scrapes.increment(1);
-        if seen.is_err() {
+        if locks.is_err() {
             self.failures.increment(1);
         }
-        StoreSnapshot { seen, took: begun.elapsed() }
+        Scrape { locks, duration: start.elapsed() }
     }
 
     /// Force-releases a lock.
@@ -105,7 +105,7 @@ impl StoreMonitor {
             disconnect(client).await;
             revoked
         };
-        within(REVOKE_LIMIT, revoking).await
+        with_timeout(REVOKE_TIMEOUT, revoking).await
     }
 
     /// Returns the client; if the store has never been reached, the reason.
@@ -114,13 +114,13 @@ impl StoreMonitor {
     }
 
     /// Checks that the store responds; if not, returns the reason.
-    pub async fn is_up(&self) -> Result<(), String> {
-        within(LIMIT, self.client()?.inspect(PROBE)).await.map(drop)
+    pub async fn check_health(&self) -> Result<(), String> {
+        with_timeout(INSPECT_TIMEOUT, self.client()?.inspect(PROBE_NAME)).await.map(drop)
     }
 
     /// Returns the metrics of this process: its locks and its scrapes.
-    pub fn own_metrics(&self) -> String {
-        self.own.render()
+    pub fn process_metrics(&self) -> String {
+        self.exporter.render()
     }
 
     /// Disconnects from the store.
@@ -132,49 +132,49 @@ impl StoreMonitor {
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, String> {
-    let answer = timeout(limit, request).await.map_err(|_| "the store did not answer in time")?;
-    answer.map_err(|error| Fault::from(error).message)
+    let result = timeout(limit, request).await.map_err(|_| "the store did not answer in time")?;
+    result.map_err(|error| Fault::from(error).message)
 }
 
 /// Retries until connected. `first_attempt` receives the first attempt's error if it is permanent.
 async fn connect(
     store: Store,
-    adapter: Arc<Metrics>,
-    state: Arc<Mutex<StoreState>>,
-    first: tokio::sync::oneshot::Sender<Option<Fault>>,
+    observer: Arc<Metrics>,
+    state: Arc<Mutex<ConnectState>>,
+    first_attempt: tokio::sync::oneshot::Sender<Option<Fault>>,
 ) {
-    let mut first = Some(first);
-    let mut pause = Duration::from_millis(100);
+    let mut first_attempt = Some(first_attempt);
+    let mut delay = Duration::from_millis(100);
     loop {
-        let builder = Client::builder().read_only(true).observer(adapter.clone());
+        let builder = Client::builder().read_only(true).observer(observer.clone());
         let error = match store.connect_with(builder).await {
             Ok(client) => {
                 *lock(&state) = Ok(client);
-                drop(first.map(|first| first.send(None)));
+                drop(first_attempt.map(|first_attempt| first_attempt.send(None)));
                 return;
             }
             Err(error) => error,
         };
         let fatal = error.kind() != ErrorKind::Unavailable;
         let fault = Fault::from(error);
-        if let Some(first) = first.take() {
+        if let Some(first_attempt) = first_attempt.take() {
             // The send fails once startup has stopped waiting. From then on, all errors are
             // retried.
-            if first.send(fatal.then(|| fault.clone())).is_ok() && fatal {
+            if first_attempt.send(fatal.then(|| fault.clone())).is_ok() && fatal {
                 return;
             }
             print_message(format_args!("waiting for the store: {}", fault.message));
         }
         *lock(&state) = Err(fault.message);
-        sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        sleep(delay).await;
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
-fn lock(state: &Mutex<StoreState>) -> std::sync::MutexGuard<'_, StoreState> {
+fn lock(state: &Mutex<ConnectState>) -> std::sync::MutexGuard<'_, ConnectState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-const STEP: u64 = 5000;
+const INTERVAL_MS: u64 = 5000;
 
-const KEPT: u64 = 3_600_000;
+const MAX_AGE_MS: u64 = 3_600_000;
 
 /// The totals of one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,10 +28,10 @@ pub struct Samples(VecDeque<Sample>);
 
 impl Samples {
     /// Returns the sample that covers `now`, and drops expired ones.
-    pub fn at(&mut self, now: Duration) -> &mut Sample {
-        let at = millis(now) / STEP * STEP;
+    pub fn current(&mut self, now: Duration) -> &mut Sample {
+        let at = millis(now) / INTERVAL_MS * INTERVAL_MS;
         if self.0.back().is_none_or(|last| last.at != at) {
-            self.0.retain(|sample| sample.at < at && sample.at + KEPT > at);
+            self.0.retain(|sample| sample.at < at && sample.at + MAX_AGE_MS > at);
             self.0.push_back(Sample { at, ..Sample::default() });
         }
         self.0.back_mut().expect("it was just added")
@@ -43,7 +43,7 @@ impl Samples {
     }
 
     /// Returns how many holds were lost or revoked.
-    pub fn lost(&self) -> u64 {
+    pub fn total_lost(&self) -> u64 {
         self.0.iter().map(|sample| sample.lost).sum()
     }
 }
@@ -53,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_counts_for_an_hour() {
+    fn loss_counts_for_one_hour() {
         let mut samples = Samples::default();
         for second in 0..7200 {
-            samples.at(Duration::from_secs(second)).lost += 1;
+            samples.current(Duration::from_secs(second)).lost += 1;
         }
 
-        assert_eq!((samples.lost(), samples.0.len()), (3600, 720));
+        assert_eq!((samples.total_lost(), samples.0.len()), (3600, 720));
     }
 }

@@ -12,7 +12,7 @@ pub struct ServerState {
     /// Polls the store.
     pub watcher: Arc<Watcher>,
     /// The maximum number of locks with per-lock metrics.
-    pub max: usize,
+    pub max_locks: usize,
     /// Decides which requests are allowed.
     pub access: Access,
     /// The store.

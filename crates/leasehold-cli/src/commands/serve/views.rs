@@ -1,11 +1,11 @@
 //! The JSON of the dashboard's two views: the overview, and the page of one lock.
 
 use super::bars::ClaimBar;
-use super::order::in_order;
-use super::past::UsualTime;
+use super::history::DurationStats;
+use super::incidents::{Incident, IncidentGroup, IncidentKind, group_similar};
+use super::order::sorted_by;
 use super::records::{DeadlockStep, Records};
-use super::troubles::{Trouble, TroubleGroup, TroubleKind, grouped};
-use crate::monitor::{ClaimRole, Filter, LockHistory, Progress, SeenClaim};
+use crate::monitor::{ClaimRole, Filter, LockTracker, Progress, TrackedClaim};
 use crate::output::view::millis;
 use leasehold::diagnose::text;
 use leasehold::{LockUsage, ResourceName};
@@ -14,18 +14,18 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// The number of holders, and of waiters, that a row of the overview lists.
-const NAMED: usize = 3;
+const MAX_ROW_CLAIMS: usize = 3;
 
-const TROUBLES: usize = 30;
+const MAX_INCIDENTS: usize = 30;
 
-const LATELY: Duration = Duration::from_secs(600);
+const LOSS_BADGE_DURATION: Duration = Duration::from_secs(600);
 
 /// The number of holders and of waiters that the page of a lock shows.
 const MAX_CLAIMS: usize = 200;
 
 /// The rows that the overview requests.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct RowQuery {
     /// A text to search for; empty for all locks.
     pub search: String,
     /// The name of the sort order.
@@ -44,10 +44,10 @@ pub struct Overview<'r> {
     hand_offs: f64,
     hottest: Option<&'r str>,
     lost: u64,
-    troubles: Vec<&'r Trouble>,
+    troubles: Vec<&'r Incident>,
     more_troubles: usize,
     /// The incidents, with similar ones grouped.
-    events: Vec<TroubleGroup<'r>>,
+    events: Vec<IncidentGroup<'r>>,
     deadlocks: &'r [Vec<DeadlockStep>],
     lost_last_hour: u64,
     /// How many locks match the search.
@@ -71,7 +71,7 @@ pub struct LockRow<'r> {
     permits: Option<u32>,
     /// The permits of all holders.
     permits_held: u32,
-    trouble: Option<TroubleKind>,
+    trouble: Option<IncidentKind>,
 }
 
 /// The detailed view of one lock.
@@ -81,12 +81,12 @@ pub struct LockPage<'r> {
     row: LockRow<'r>,
     /// Ended holds and waits, the newest first.
     past: Vec<&'r ClaimBar>,
-    holds: Option<UsualTime>,
-    waits: Option<UsualTime>,
+    holds: Option<DurationStats>,
+    waits: Option<DurationStats>,
     /// The sums of the holds that clients have reported.
     reported: LockUsage,
     complete_since: [u64; 2],
-    troubles: Vec<&'r Trouble>,
+    troubles: Vec<&'r Incident>,
     deadlocks: Vec<&'r [DeadlockStep]>,
     /// The command that force-releases the lock.
     release: String,
@@ -94,46 +94,46 @@ pub struct LockPage<'r> {
 
 impl<'r> Overview<'r> {
     /// Returns the view, with the rows that `query` selects.
-    pub fn new(records: &'r Records, wanted: &Wanted) -> Overview<'r> {
-        let now = records.last.map_or(Duration::ZERO, |(when, _)| when.answered);
-        let troubles = records.troubles.sorted();
-        let lately = millis(now.saturating_sub(LATELY));
-        let mut worst: HashMap<&str, TroubleKind> = HashMap::new();
-        let is_marked = |one: &&&Trouble| one.is_now || one.kind.is_instant() && one.to > lately;
-        for trouble in troubles.iter().filter(is_marked) {
-            let kind = worst.entry(trouble.name.as_str()).or_insert(trouble.kind);
-            *kind = trouble.kind.min(*kind);
+    pub fn new(records: &'r Records, query: &RowQuery) -> Overview<'r> {
+        let now = records.last_poll.map_or(Duration::ZERO, |(time, _)| time.received);
+        let sorted = records.incidents.sorted();
+        let cutoff = millis(now.saturating_sub(LOSS_BADGE_DURATION));
+        let mut worst: HashMap<&str, IncidentKind> = HashMap::new();
+        let has_badge = |it: &&&Incident| it.is_now || it.kind.is_instant() && it.to > cutoff;
+        for incident in sorted.iter().filter(has_badge) {
+            let kind = worst.entry(incident.name.as_str()).or_insert(incident.kind);
+            *kind = incident.kind.min(*kind);
         }
         for step in records.deadlocks.iter().flatten() {
-            worst.insert(&step.name, TroubleKind::Deadlock);
+            worst.insert(&step.name, IncidentKind::Deadlock);
         }
-        let mut events = grouped(&troubles);
-        events.truncate(TROUBLES);
-        let search = Filter::new(&wanted.search);
-        let found = records.history.locks().map(|(resource, lock)| (resource.as_str(), lock));
+        let mut events = group_similar(&sorted);
+        events.truncate(MAX_INCIDENTS);
+        let search = Filter::new(&query.search);
+        let found = records.tracker.locks().map(|(resource, lock)| (resource.as_str(), lock));
         let found = found.filter(|(name, lock)| {
             search.matches(name, lock.holds.iter().chain(&lock.waits).map(|claim| &claim.info))
         });
-        let found = in_order(found.collect(), |&(name, lock)| {
-            (rank(lock, worst.get(name).copied(), &wanted.sort), name)
+        let found = sorted_by(found.collect(), |&(name, lock)| {
+            (sort_key(lock, worst.get(name).copied(), &query.sort), name)
         });
-        let row = |(name, lock)| LockRow::new(name, lock, worst.get(name).copied(), NAMED);
+        let row = |(name, lock)| LockRow::new(name, lock, worst.get(name).copied(), MAX_ROW_CLAIMS);
         let matching = found.len();
-        let (held, waiting) = records.history.totals();
+        let (held, waiting) = records.tracker.totals();
         Overview {
-            locks: records.history.locks().filter(|(_, lock)| !lock.is_free()).count(),
+            locks: records.tracker.locks().filter(|(_, lock)| !lock.is_free()).count(),
             held,
             waiting,
-            hand_offs: records.history.rate,
-            hottest: records.history.hottest().map(ResourceName::as_str),
-            lost: records.history.ran_out,
+            hand_offs: records.tracker.rate,
+            hottest: records.tracker.hottest().map(ResourceName::as_str),
+            lost: records.tracker.losses,
             events,
-            deadlocks: &records.deadlocks[..records.deadlocks.len().min(TROUBLES)],
-            lost_last_hour: records.samples.lost(),
-            more_troubles: troubles.len().saturating_sub(TROUBLES),
-            troubles: troubles.into_iter().take(TROUBLES).collect(),
+            deadlocks: &records.deadlocks[..records.deadlocks.len().min(MAX_INCIDENTS)],
+            lost_last_hour: records.samples.total_lost(),
+            more_troubles: sorted.len().saturating_sub(MAX_INCIDENTS),
+            troubles: sorted.into_iter().take(MAX_INCIDENTS).collect(),
             matching,
-            rows: found.into_iter().take(wanted.rows).map(row).collect(),
+            rows: found.into_iter().take(query.rows).map(row).collect(),
         }
     }
 }
@@ -142,22 +142,22 @@ fn lower_bound<S: Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Err
     serde_json::json!({"per_second": rate, "is_least": true}).serialize(serializer)
 }
 
-fn rank(lock: &LockHistory, trouble: Option<TroubleKind>, sort: &str) -> [u64; 2] {
+fn sort_key(lock: &LockTracker, incident: Option<IncidentKind>, sort: &str) -> [u64; 2] {
     let waiting = u64::MAX - lock.waits.len() as u64;
     match sort {
         "name" => [0, 0],
         "held" => [lock.holds.iter().map(|hold| millis(hold.began)).min().unwrap_or(u64::MAX), 0],
         "waiting" => [waiting, 0],
         "hand-offs" => [u64::MAX - (lock.rate * 1000.0) as u64, 0],
-        _ => [trouble.map_or(u64::MAX, |kind| kind as u64), waiting],
+        _ => [incident.map_or(u64::MAX, |kind| kind as u64), waiting],
     }
 }
 
 impl<'r> LockRow<'r> {
     /// Lists at most `max` holders, and as many waiters.
-    fn new(name: &'r str, lock: &LockHistory, trouble: Option<TroubleKind>, most: usize) -> Self {
-        let bars = |role, claims: &[SeenClaim]| {
-            claims.iter().take(most).map(|claim| ClaimBar::of(role, claim)).collect()
+    fn new(name: &'r str, lock: &LockTracker, trouble: Option<IncidentKind>, max: usize) -> Self {
+        let bars = |role, claims: &[TrackedClaim]| {
+            claims.iter().take(max).map(|claim| ClaimBar::new(role, claim)).collect()
         };
         LockRow {
             name,
@@ -166,7 +166,7 @@ impl<'r> LockRow<'r> {
             waiters: bars(ClaimRole::Waits, &lock.waits),
             waiting: lock.waits.len(),
             hand_offs: lock.rate,
-            lost: lock.ran_out,
+            lost: lock.losses,
             permits: lock.permits,
             permits_held: lock.holds.iter().map(|hold| hold.info.permits.unwrap_or(1)).sum(),
             trouble,
@@ -178,18 +178,18 @@ impl<'r> LockPage<'r> {
     /// Returns the view of one lock in the store at `url`. It may be free.
     pub fn new(records: &'r Records, resource: &'r ResourceName, url: &str) -> LockPage<'r> {
         let name = resource.as_str();
-        let free = LockHistory::default();
-        let lock = records.history.lock(resource).unwrap_or(&free);
-        let troubles = records.troubles.sorted();
+        let free = LockTracker::default();
+        let lock = records.tracker.lock(resource).unwrap_or(&free);
+        let sorted = records.incidents.sorted();
         let cycles = records.deadlocks.iter().map(Vec::as_slice);
         LockPage {
             row: LockRow::new(name, lock, None, MAX_CLAIMS),
-            past: records.past.of(name).collect(),
-            holds: records.past.usual(name, ClaimRole::Holds),
-            waits: records.past.usual(name, ClaimRole::Waits),
+            past: records.history.bars(name).collect(),
+            holds: records.history.stats(name, ClaimRole::Holds),
+            waits: records.history.stats(name, ClaimRole::Waits),
             reported: lock.reported.clone(),
-            complete_since: records.past.complete_since,
-            troubles: troubles.into_iter().filter(|trouble| trouble.name == name).collect(),
+            complete_since: records.history.complete_since,
+            troubles: sorted.into_iter().filter(|it| it.name == name).collect(),
             deadlocks: cycles.filter(|cycle| cycle.iter().any(|step| step.name == name)).collect(),
             release: release_command(url, name),
         }
@@ -197,11 +197,11 @@ impl<'r> LockPage<'r> {
 }
 
 fn release_command(url: &str, name: &str) -> String {
-    let words: &[&str] = match name.starts_with('-') {
+    let args: &[&str] = match name.starts_with('-') {
         true => &["--force", "--", name],
         false => &[name, "--force"],
     };
-    text::leasehold(url, "release", words)
+    text::leasehold(url, "release", args)
 }
 
 /// The state of the store, which is part of every streamed event.
@@ -223,16 +223,16 @@ pub struct StoreView<'r> {
 impl<'r> StoreView<'r> {
     /// Returns the state at `now`.
     pub fn new(records: &'r Records, now: Duration) -> StoreView<'r> {
-        let last = records.last;
+        let last = records.last_poll;
         StoreView {
             now: millis(now),
-            seen: last.map(|(when, _)| millis(when.answered)),
-            took: last.map(|(when, _)| millis(when.answered.saturating_sub(when.requested))),
-            round_trip: last.map(|(_, trip)| (trip.as_secs_f64() * 10_000.0).round() / 10.0),
+            seen: last.map(|(time, _)| millis(time.received)),
+            took: last.map(|(time, _)| millis(time.received.saturating_sub(time.requested))),
+            round_trip: last.map(|(_, rtt)| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
             progress: records.progress,
             down_since: records.down.as_ref().map(|(since, _)| millis(*since)),
-            outages: records.troubles.outages().take(TROUBLES).collect(),
-            why: records.down.as_ref().map(|(_, why)| why.as_str()),
+            outages: records.incidents.outages().take(MAX_INCIDENTS).collect(),
+            why: records.down.as_ref().map(|(_, reason)| reason.as_str()),
         }
     }
 }
@@ -240,29 +240,29 @@ impl<'r> StoreView<'r> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::serve::records::Kept;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use crate::commands::serve::records::SavedState;
+    use crate::monitor::fixtures::{claim, lock_with, snapshot};
     use leasehold::Inspection;
 
     fn lock(name: &str, age: u64, waiters: u64) -> Inspection {
-        let of = |serial| claim(1, serial, [age * 1000, 0]);
-        lock_of(name, vec![of(0)], (1..=waiters).map(of).collect())
+        let new_claim = |serial| claim(1, serial, [age * 1000, 0]);
+        lock_with(name, vec![new_claim(0)], (1..=waiters).map(new_claim).collect())
     }
 
-    fn records(all: Vec<Inspection>) -> Records {
-        let mut records = Records::new(Duration::from_secs(1), Kept::default());
-        records.absorb(&snapshot(1_000_000, all));
+    fn records(locks: Vec<Inspection>) -> Records {
+        let mut records = Records::new(Duration::from_secs(1), SavedState::default());
+        records.update(&snapshot(1_000_000, locks));
         records
     }
 
     fn names(records: &Records, search: &str, sort: &str) -> String {
-        let wanted = Wanted { search: search.into(), sort: sort.into(), rows: 100 };
-        let view = Overview::new(records, &wanted);
+        let query = RowQuery { search: search.into(), sort: sort.into(), rows: 100 };
+        let view = Overview::new(records, &query);
         view.rows.iter().map(|row| row.name).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn locks_with_trouble_come_first_unless_another_order_is_wanted() {
+    fn locks_with_incidents_sort_first_by_default() {
         let records = records(vec![lock("a", 5, 0), lock("b", 9, 2), lock("c", 1, 12)]);
 
         for (sort, expected) in
@@ -275,25 +275,25 @@ mod tests {
     }
 
     #[test]
-    fn of_many_locks_the_first_are_shown_and_the_others_are_counted() {
+    fn rows_are_limited_but_all_locks_are_counted() {
         let records = records((0..20_000).map(|at| lock(&format!("l{at:05}"), 1, 0)).collect());
-        let wanted = Wanted { search: "l1".into(), sort: "name".into(), rows: 200 };
+        let query = RowQuery { search: "l1".into(), sort: "name".into(), rows: 200 };
 
-        let view = Overview::new(&records, &wanted);
+        let view = Overview::new(&records, &query);
 
         assert_eq!((view.locks, view.matching, view.rows.len()), (20_000, 10_000, 200));
         assert_eq!((view.rows[0].name, view.held), ("l10000", 20_000));
     }
 
     #[test]
-    fn the_command_that_takes_a_lock_away_has_its_name_as_one_word() {
+    fn release_command_quotes_name_and_hides_password() {
         let url = "redis://h";
-        for (name, words) in [
+        for (name, args) in [
             ("order:1", "order:1 --force"),
             ("it's", "'it'\\''s' --force"),
             ("-x", "--force -- -x"),
         ] {
-            let command = format!("leasehold release --url redis://h {words}");
+            let command = format!("leasehold release --url redis://h {args}");
             assert_eq!(release_command(url, name), command);
         }
         assert!(!release_command("redis://:secret@h", "a").contains("secret"));

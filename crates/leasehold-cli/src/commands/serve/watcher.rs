@@ -3,7 +3,7 @@
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
 use super::records::Records;
-use crate::monitor::{Snapshot, SnapshotTime, look, matches};
+use crate::monitor::{PollTime, Snapshot, glob_match, poll_store};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Instant, ResourceName};
@@ -16,32 +16,32 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 /// Applies while a dashboard is open, unless polls would take over a tenth of the store's time.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Multiplies the poll interval while no dashboard is open.
-const UNWATCHED: u32 = 4;
+const IDLE_FACTOR: u32 = 4;
 
 /// The delay between two inspections of a lock whose holder changes constantly.
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const MIN_FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
 
-const SAVED_EVERY: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A monotonic clock that counts suspend. It starts at the Unix time, but ignores wall-clock steps.
 #[derive(Clone, Copy, Debug)]
 pub struct SteadyClock {
-    start: Duration,
-    begun: Instant,
+    unix_start: Duration,
+    started: Instant,
 }
 
 impl SteadyClock {
     fn new() -> SteadyClock {
-        let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        SteadyClock { start, begun: os::now() }
+        let unix_start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        SteadyClock { unix_start, started: os::now() }
     }
 
     /// Returns the current time.
     pub fn now(self) -> Duration {
-        self.start + os::now().since(self.begun)
+        self.unix_start + os::now().since(self.started)
     }
 }
 
@@ -52,9 +52,9 @@ pub struct Watcher {
     pub clock: SteadyClock,
     records: Mutex<Records>,
     pattern: Option<String>,
-    /// Notifies open pages of each inspection. Its value is true once the server ends.
-    news: watch::Sender<bool>,
-    opened: Notify,
+    /// Notifies open dashboards of each poll. Its value is true on shutdown.
+    updates: watch::Sender<bool>,
+    page_opened: Notify,
 }
 
 impl Watcher {
@@ -67,15 +67,15 @@ impl Watcher {
         pattern: Option<String>,
         file: Option<&Path>,
     ) -> Result<(Arc<Watcher>, Option<HistoryFile>), Fault> {
-        let (file, kept) = file.map(HistoryFile::open).transpose()?.unzip();
-        let records = Records::new(EVERY * UNWATCHED, kept.unwrap_or_default());
+        let (file, state) = file.map(HistoryFile::open).transpose()?.unzip();
+        let records = Records::new(POLL_INTERVAL * IDLE_FACTOR, state.unwrap_or_default());
         let watcher = Watcher {
             monitor,
             clock: SteadyClock::new(),
             records: Mutex::new(records),
             pattern,
-            news: watch::Sender::new(false),
-            opened: Notify::new(),
+            updates: watch::Sender::new(false),
+            page_opened: Notify::new(),
         };
         Ok((Arc::new(watcher), file))
     }
@@ -86,31 +86,31 @@ impl Watcher {
     }
 
     /// Returns true if the name matches the server's pattern.
-    pub fn shows(&self, name: &str) -> bool {
-        self.pattern.as_deref().is_none_or(|pattern| matches(pattern, name))
+    pub fn is_shown(&self, name: &str) -> bool {
+        self.pattern.as_deref().is_none_or(|pattern| glob_match(pattern, name))
     }
 
-    /// Returns the news for an open page, the first at once. `true` means that the server ends.
-    pub fn open_page(&self) -> watch::Receiver<bool> {
-        let mut news = self.news.subscribe();
-        news.mark_changed();
-        self.opened.notify_one();
-        news
+    /// Subscribes a dashboard to updates, the first of which comes at once. `true` means shutdown.
+    pub fn subscribe(&self) -> watch::Receiver<bool> {
+        let mut updates = self.updates.subscribe();
+        updates.mark_changed();
+        self.page_opened.notify_one();
+        updates
     }
 
     /// Polls the store until [`Watcher::shutdown`] is called, then saves the history.
     pub async fn run(&self, mut file: Option<HistoryFile>) {
-        let mut news = self.news.subscribe();
+        let mut updates = self.updates.subscribe();
         tokio::select! {
-            _ = news.wait_for(|is_ending| *is_ending) => {}
-            () = self.look_forever(&mut file) => {}
+            _ = updates.wait_for(|is_ending| *is_ending) => {}
+            () = self.poll_forever(&mut file) => {}
         }
         self.save(&mut file).await;
     }
 
     /// Stops the polling and closes all event streams.
-    pub fn end(&self) {
-        self.news.send_replace(true);
+    pub fn shutdown(&self) {
+        self.updates.send_replace(true);
     }
 
     /// Inspects one lock whenever its holder changes, until the future is dropped.
@@ -118,7 +118,7 @@ impl Watcher {
         let client = loop {
             match self.monitor.client() {
                 Ok(client) => break client,
-                Err(_) => sleep(EVERY).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         };
         // An election's leader is the holder of the lock of that name, so this works for any lock.
@@ -127,84 +127,84 @@ impl Watcher {
             while changes.next().await.is_ok() {
                 let requested = self.clock.now();
                 if let Ok(lock) = client.inspect(resource.as_str()).await {
-                    let when = SnapshotTime { requested, answered: self.clock.now() };
-                    self.records().absorb_one(when, &lock);
-                    self.tell_pages();
+                    let time = PollTime { requested, received: self.clock.now() };
+                    self.records().update_lock(time, &lock);
+                    self.notify_pages();
                 }
-                sleep(LOCK_PAUSE).await;
+                sleep(MIN_FOLLOW_INTERVAL).await;
             }
         }
         // The lock cannot be watched, so only the regular polls update it.
         pending().await
     }
 
-    async fn look_forever(&self, file: &mut Option<HistoryFile>) {
-        let mut saved = self.clock.now();
+    async fn poll_forever(&self, file: &mut Option<HistoryFile>) {
+        let mut saved_at = self.clock.now();
         loop {
-            let pause = self.look().await;
+            let delay = self.poll_once().await;
             let now = self.clock.now();
-            if now.saturating_sub(saved) >= SAVED_EVERY {
-                saved = now;
-                self.records().past.forget_old(now);
+            if now.saturating_sub(saved_at) >= SAVE_INTERVAL {
+                saved_at = now;
+                self.records().history.expire(now);
                 self.save(file).await;
             }
-            self.pause(pause).await;
+            self.wait_for_poll(delay).await;
         }
     }
 
     /// Polls all locks. Returns the delay until the next poll.
-    async fn look(&self) -> Duration {
+    async fn poll_once(&self) -> Duration {
         let requested = self.clock.now();
-        let rest = match self.snapshot().await {
+        let min_delay = match self.snapshot().await {
             Ok(snapshot) => {
-                self.records().absorb(&snapshot);
-                snapshot.rest()
+                self.records().update(&snapshot);
+                snapshot.min_poll_delay()
             }
-            Err(why) => {
-                self.records().fail(requested, self.clock.now(), why);
+            Err(reason) => {
+                self.records().on_failure(requested, self.clock.now(), reason);
                 Duration::ZERO
             }
         };
-        self.tell_pages();
-        EVERY.saturating_sub(self.clock.now().saturating_sub(requested)).max(rest)
+        self.notify_pages();
+        POLL_INTERVAL.saturating_sub(self.clock.now().saturating_sub(requested)).max(min_delay)
     }
 
     /// Returns the locks that match the pattern, or the error message.
     async fn snapshot(&self) -> Result<Snapshot, String> {
-        let progress = |progress| {
-            self.records().progress = Some(progress);
-            self.tell_pages();
+        let on_progress = |on_progress| {
+            self.records().progress = Some(on_progress);
+            self.notify_pages();
         };
-        let snapshot = look(&self.monitor.client()?, || self.clock.now(), progress).await;
+        let snapshot = poll_store(&self.monitor.client()?, || self.clock.now(), on_progress).await;
         let mut snapshot = snapshot.map_err(|error| Fault::from(error).message)?;
-        snapshot.all.retain(|lock| self.shows(lock.resource.as_str()));
+        snapshot.locks.retain(|lock| self.is_shown(lock.resource.as_str()));
         if let (Some(usage), Some(_)) = (&mut snapshot.usage, &self.pattern) {
             for (_, report) in &mut usage.clients {
                 report.holds = 0;
-                report.locks.retain(|lock| self.shows(&lock.name));
+                report.locks.retain(|lock| self.is_shown(&lock.name));
             }
         }
         Ok(snapshot)
     }
 
-    fn tell_pages(&self) {
-        self.news.send_if_modified(|is_ending| !*is_ending);
+    fn notify_pages(&self) {
+        self.updates.send_if_modified(|is_ending| !*is_ending);
     }
 
     /// Sleeps for `delay`, or longer if no dashboard is open and nothing is urgent.
-    async fn pause(&self, delay: Duration) {
+    async fn wait_for_poll(&self, delay: Duration) {
         sleep(delay).await;
         // One receiver belongs to `run`.
-        if self.news.receiver_count() <= 1 && !self.records().is_urgent() {
-            let extra = (EVERY * UNWATCHED).saturating_sub(delay);
-            let _ = timeout(extra, self.opened.notified()).await;
+        if self.updates.receiver_count() <= 1 && !self.records().is_urgent() {
+            let extra = (POLL_INTERVAL * IDLE_FACTOR).saturating_sub(delay);
+            let _ = timeout(extra, self.page_opened.notified()).await;
         }
     }
 
     async fn save(&self, file: &mut Option<HistoryFile>) {
         if let Some(file) = file {
-            let text = HistoryFile::text(&self.records());
-            file.write(text).await;
+            let json = HistoryFile::serialize(&self.records());
+            file.write(json).await;
         }
     }
 }

@@ -7,27 +7,27 @@ use leasehold::ClaimState;
 use ratatui::text::Span;
 
 /// Some stores list at most this many waiters per lock.
-const MOST_WAITERS: usize = 1000;
+const MAX_LISTED_WAITERS: usize = 1000;
 
 /// The texts of a row.
 pub struct Cells {
-    texts: [String; FIELDS],
-    pub look: TextKind,
+    texts: [String; FIELD_COUNT],
+    pub style: TextKind,
 }
 
-const FIELDS: usize = 10;
+const FIELD_COUNT: usize = 10;
 
 /// A property of a lock, in the order of the columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
     Name,
-    Who,
-    Held,
-    Left,
-    Wait,
+    Holder,
+    HeldFor,
+    LeaseLeft,
+    Waiters,
     Permits,
     HandOffs,
-    RanOut,
+    Losses,
     Claim,
     Token,
 }
@@ -44,23 +44,23 @@ pub struct Column {
 }
 
 /// The columns of a fixed width, the most important first.
-const FIXED: [Column; 8] = [
-    Column { field: Field::Wait, title: "WAIT", width: 5 },
-    Column { field: Field::Held, title: "HELD", width: 7 },
-    Column { field: Field::Left, title: "LEFT", width: 9 },
+const FIXED_COLUMNS: [Column; 8] = [
+    Column { field: Field::Waiters, title: "WAIT", width: 5 },
+    Column { field: Field::HeldFor, title: "HELD", width: 7 },
+    Column { field: Field::LeaseLeft, title: "LEFT", width: 9 },
     Column { field: Field::Permits, title: "PERMITS", width: 7 },
     Column { field: Field::HandOffs, title: "HAND-OFF/S", width: 10 },
     Column { field: Field::Token, title: "TOKEN", width: 16 },
-    Column { field: Field::RanOut, title: "RAN OUT", width: 7 },
+    Column { field: Field::Losses, title: "RAN OUT", width: 7 },
     Column { field: Field::Claim, title: "CLAIM", width: 9 },
 ];
 
-const NAME_MIN: u16 = 14;
+const MIN_NAME_WIDTH: u16 = 14;
 
 /// On a narrow screen, and on a wide one.
-const WHO_MIN: [u16; 2] = [18, 30];
+const MIN_HOLDER_WIDTH: [u16; 2] = [18, 30];
 
-const USUAL: u16 = 80;
+const WIDE_SCREEN_WIDTH: u16 = 80;
 
 impl Cells {
     /// Formats a row.
@@ -68,84 +68,84 @@ impl Cells {
         let (holders, waiters) = (&row.lock.holders, &row.lock.waiters);
         let holder = holders.first();
         let dash = || String::from("-");
-        let [name, who, held, left] = view::summary_columns(&row.lock);
+        let [name, held_by, held, lease_left] = view::summary_columns(&row.lock);
         let texts = [
             name,
-            who,
+            held_by,
             held,
-            left,
-            count(waiters.len()),
+            lease_left,
+            format_waiters(waiters.len()),
             match view::has_permits(&row.lock) {
                 true => view::permits_text(&row.lock, holders),
                 false => String::new(),
             },
-            if row.hand_offs == 0.0 { "0".into() } else { short_rate(row.hand_offs) },
-            if row.ran_out == 0 { dash() } else { row.ran_out.to_string() },
+            if row.hand_offs == 0.0 { "0".into() } else { format_rate(row.hand_offs) },
+            if row.losses == 0 { dash() } else { row.losses.to_string() },
             holder
                 .and_then(|holder| holder.claim)
                 .map_or_else(dash, |claim| short_claim(&claim.to_string())),
             holder.and_then(|holder| holder.token).map_or_else(dash, |token| token.to_string()),
         ];
-        let is_taken = holder.is_some_and(|holder| holder.state == ClaimState::Revoked);
-        let look = if is_taken || row.ran_out > 0 {
-            TextKind::Bad
+        let is_revoked = holder.is_some_and(|holder| holder.state == ClaimState::Revoked);
+        let style = if is_revoked || row.losses > 0 {
+            TextKind::Alert
         } else if waiters.is_empty() {
             TextKind::Plain
         } else {
-            TextKind::Note
+            TextKind::Warning
         };
-        Cells { texts, look }
+        Cells { texts, style }
     }
 
     /// Returns the text of one field.
-    pub fn of(&self, field: Field) -> &str {
+    pub fn text(&self, field: Field) -> &str {
         &self.texts[field as usize]
     }
 
     fn width(&self, field: Field) -> u16 {
-        u16::try_from(Span::raw(self.of(field)).width()).unwrap_or(u16::MAX)
+        u16::try_from(Span::raw(self.text(field)).width()).unwrap_or(u16::MAX)
     }
 }
 
 /// Chooses the columns that fit: always the name, then the holder, then the others by importance.
-pub fn columns(width: u16, cells: &[Cells]) -> Vec<Column> {
-    let mut left = width.saturating_sub(NAME_MIN);
-    let who_min = WHO_MIN[usize::from(width >= USUAL)];
-    let with_who = left > who_min;
-    if with_who {
-        left -= who_min + 1;
+pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
+    let mut spare = width.saturating_sub(MIN_NAME_WIDTH);
+    let min_holder = MIN_HOLDER_WIDTH[usize::from(width >= WIDE_SCREEN_WIDTH)];
+    let has_holder = spare > min_holder;
+    if has_holder {
+        spare -= min_holder + 1;
     }
-    let with_permits = cells.iter().any(|cells| !cells.of(Field::Permits).is_empty());
+    let has_permits = cells.iter().any(|cells| !cells.text(Field::Permits).is_empty());
     let mut fixed = Vec::new();
-    for column in FIXED {
-        if left > column.width && (with_permits || column.field != Field::Permits) {
-            left -= column.width + 1;
+    for column in FIXED_COLUMNS {
+        if spare > column.width && (has_permits || column.field != Field::Permits) {
+            spare -= column.width + 1;
             fixed.push(column);
         }
     }
     fixed.sort_by_key(|column| column.field as usize);
-    let natural = |field| cells.iter().map(|cells| cells.width(field)).max().unwrap_or(0);
-    let both = NAME_MIN.min(width) + left + if with_who { who_min } else { 0 };
-    let name = match with_who {
-        true => natural(Field::Name).clamp(
-            NAME_MIN,
-            (both / 2)
-                .max(both.saturating_sub(natural(Field::Who)))
-                .clamp(NAME_MIN, both - who_min),
+    let max_width = |field| cells.iter().map(|cells| cells.width(field)).max().unwrap_or(0);
+    let flex = MIN_NAME_WIDTH.min(width) + spare + if has_holder { min_holder } else { 0 };
+    let name = match has_holder {
+        true => max_width(Field::Name).clamp(
+            MIN_NAME_WIDTH,
+            (flex / 2)
+                .max(flex.saturating_sub(max_width(Field::Holder)))
+                .clamp(MIN_NAME_WIDTH, flex - min_holder),
         ),
-        false => both,
+        false => flex,
     };
     let mut columns = vec![Column { field: Field::Name, title: "RESOURCE", width: name }];
-    if with_who {
-        columns.push(Column { field: Field::Who, title: "HELD BY", width: both - name });
+    if has_holder {
+        columns.push(Column { field: Field::Holder, title: "HELD BY", width: flex - name });
     }
     columns.extend(fixed);
     columns
 }
 
 /// Formats a number of waiters, as a lower bound if the store may have capped it.
-pub fn count(waiters: usize) -> String {
-    if waiters == MOST_WAITERS { format!("≥{waiters}") } else { waiters.to_string() }
+pub fn format_waiters(waiters: usize) -> String {
+    if waiters == MAX_LISTED_WAITERS { format!("≥{waiters}") } else { waiters.to_string() }
 }
 
 /// Returns the first digits of a claim id, which identify its client, and the last ones.
@@ -154,7 +154,7 @@ fn short_claim(claim: &str) -> String {
 }
 
 /// Formats a rate, which is always a lower bound.
-pub fn short_rate(rate: f64) -> String {
+pub fn format_rate(rate: f64) -> String {
     let decimals = usize::from(rate > 0.0 && rate < 100.0);
     format!("≥{rate:.decimals$}")
 }

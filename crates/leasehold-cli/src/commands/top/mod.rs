@@ -1,8 +1,8 @@
 //! `leasehold top`: all locks of a store, live on a terminal.
 
 mod columns;
-mod inspector;
 mod model;
+mod poller;
 mod screen;
 mod view;
 
@@ -13,8 +13,8 @@ use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::printable;
 use crate::store::Store;
-use inspector::{Inspector, InspectorSetup};
 use model::{KeyEffect, Model};
+use poller::{Poller, PollerConfig};
 use ratatui::crossterm::event;
 use screen::Screen;
 use std::io::{self, IsTerminal};
@@ -24,27 +24,27 @@ use std::time::{Duration, Instant, SystemTime};
 use view::ScreenContext;
 
 /// How long to wait for the first poll, so that its error can be printed on the normal screen.
-const FIRST_ANSWER: Duration = Duration::from_millis(300);
+const FIRST_POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-const GOODBYE: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a termination signal waits for a terminal that accepts no output.
-const STUCK: Duration = Duration::from_secs(1);
+const TERMINAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-const TICK: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An event for the main loop.
 pub enum Event {
     /// The result of a poll.
-    Seen(Snapshot),
+    Polled(Snapshot),
     /// The progress of a slow poll.
     Listing(Progress),
     /// A poll failed: its start time, and the error message.
     Failed(Duration, String),
     /// The store rejects the client, or its URL is invalid, so retries cannot succeed.
-    Refused(Fault),
+    Fatal(Fault),
     /// A key press, or a resize of the terminal.
-    Typed(event::Event),
+    Input(event::Event),
     /// A signal.
     Signal(ReceivedSignal),
     /// The terminal cannot be read any more.
@@ -53,11 +53,11 @@ pub enum Event {
 
 /// Shows the locks until the user quits.
 pub fn top(args: Top) -> Result<Code, Fault> {
-    needs_a_terminal()?;
+    require_terminal()?;
     let store = Store::choose(&args.store.to_options())?;
     // Signals are blocked before any thread is started, so that they interrupt none.
     signals::block(&signals::TERMINAL_RESET).map_err(os_fault)?;
-    let begun = Instant::now();
+    let start = Instant::now();
     let (sender, events) = mpsc::channel();
     read_signals(sender.clone()).map_err(os_fault)?;
     let context = ScreenContext {
@@ -66,28 +66,28 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         now: Duration::ZERO,
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
-    let setup = InspectorSetup { store, every: args.every, begun, sender: sender.clone() };
-    let inspector = Inspector::start(setup).map_err(os_fault)?;
-    let mut app = App { model: Model::new(args.every), context, begun, inspector };
-    let ended = app.run(&events, sender);
-    app.inspector.end(GOODBYE);
-    ended
+    let config = PollerConfig { store, interval: args.every, start, sender: sender.clone() };
+    let poller = Poller::start(config).map_err(os_fault)?;
+    let mut app = App { model: Model::new(args.every), context, start, poller };
+    let result = app.run(&events, sender);
+    app.poller.stop(DISCONNECT_TIMEOUT);
+    result
 }
 
-fn needs_a_terminal() -> Result<(), Fault> {
-    let wrong = |what: &str| {
+fn require_terminal() -> Result<(), Fault> {
+    let fail = |reason: &str| {
         Err(Fault::usage(format!(
-            "top needs a terminal, but {what}; use `leasehold list --json`, or `watch leasehold list`"
+            "top needs a terminal, but {reason}; use `leasehold list --json`, or `watch leasehold list`"
         )))
     };
     if !io::stdout().is_terminal() {
-        return wrong("stdout is not one");
+        return fail("stdout is not one");
     }
     if !io::stdin().is_terminal() {
-        return wrong("stdin is not one");
+        return fail("stdin is not one");
     }
     if std::env::var_os("TERM").is_some_and(|term| term == "dumb") {
-        return wrong("TERM=dumb does not support cursor movement");
+        return fail("TERM=dumb does not support cursor movement");
     }
     Ok(())
 }
@@ -95,34 +95,36 @@ fn needs_a_terminal() -> Result<(), Fault> {
 struct App {
     model: Model,
     context: ScreenContext,
-    begun: Instant,
-    inspector: Inspector,
+    start: Instant,
+    poller: Poller,
 }
 
 impl App {
     fn run(&mut self, events: &Receiver<Event>, sender: Sender<Event>) -> Result<Code, Fault> {
-        if let Ok(event) = events.recv_timeout(FIRST_ANSWER)
-            && let Some(end) = self.handle(event, None)
+        if let Ok(event) = events.recv_timeout(FIRST_POLL_TIMEOUT)
+            && let Some(result) = self.handle(event, None)
         {
-            return end;
+            return result;
         }
         let mut screen = Screen::enter().map_err(os_fault)?;
         read_keys(sender);
         loop {
             self.draw(&mut screen).map_err(terminal_gone)?;
-            let since_tick = Duration::from_nanos(self.begun.elapsed().subsec_nanos().into());
-            let Ok(first) = events.recv_timeout(TICK.saturating_sub(since_tick)) else { continue };
+            let since_tick = Duration::from_nanos(self.start.elapsed().subsec_nanos().into());
+            let Ok(first) = events.recv_timeout(REDRAW_INTERVAL.saturating_sub(since_tick)) else {
+                continue;
+            };
             // All pending events are handled before one redraw.
             for event in std::iter::once(first).chain(events.try_iter()) {
-                if let Some(end) = self.handle(event, Some(&mut screen)) {
-                    return end;
+                if let Some(result) = self.handle(event, Some(&mut screen)) {
+                    return result;
                 }
             }
         }
     }
 
     fn draw(&mut self, screen: &mut Screen) -> io::Result<()> {
-        self.context.now = self.begun.elapsed();
+        self.context.now = self.start.elapsed();
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         self.context.clock = now.get(11..19).map_or(now.clone(), |time| format!("{time} UTC"));
         screen.draw(|buffer| view::draw(buffer, &mut self.model, &self.context))
@@ -132,41 +134,41 @@ impl App {
     fn handle(&mut self, event: Event, screen: Option<&mut Screen>) -> Option<Result<Code, Fault>> {
         match event {
             // A poll that began before the pause is ignored.
-            Event::Seen(_) | Event::Failed(..) if self.model.is_paused => {}
+            Event::Polled(_) | Event::Failed(..) if self.model.is_paused => {}
             Event::Listing(progress) => self.model.health.progress = Some(progress),
-            Event::Seen(look) => self.model.absorb(look),
-            Event::Failed(requested, why) => self.model.fail(requested, why),
-            Event::Refused(fault) => return Some(Err(fault)),
+            Event::Polled(snapshot) => self.model.update(snapshot),
+            Event::Failed(requested, reason) => self.model.on_failure(requested, reason),
+            Event::Fatal(fault) => return Some(Err(fault)),
             Event::TerminalGone(error) => return Some(Err(terminal_gone(error))),
-            Event::Signal(received) if received.is_suspend() => return stop(screen, false),
-            Event::Signal(received) if received.is_resume() => return resume(screen),
-            Event::Signal(received) => return Some(Ok(Code::from_received(received))),
-            Event::Typed(event::Event::Key(key)) => match self.model.press(key) {
-                KeyEffect::Stay => {}
+            Event::Signal(signal) if signal.is_suspend() => return suspend(screen, false),
+            Event::Signal(signal) if signal.is_resume() => return resume(screen),
+            Event::Signal(signal) => return Some(Ok(Code::from_received(signal))),
+            Event::Input(event::Event::Key(key)) => match self.model.on_key(key) {
+                KeyEffect::Nothing => {}
                 KeyEffect::Quit => return Some(Ok(exit::OK)),
                 KeyEffect::Interrupt => return Some(Ok(Code::CTRL_C)),
-                KeyEffect::Suspend => return stop(screen, true),
+                KeyEffect::Suspend => return suspend(screen, true),
                 KeyEffect::Repaint => return resume(screen),
-                KeyEffect::Pause(yes) => self.inspector.pause(yes),
+                KeyEffect::Pause(paused) => self.poller.set_paused(paused),
             },
-            Event::Typed(_) => {}
+            Event::Input(_) => {}
         }
         None
     }
 }
 
 /// Suspends the job. Returns when the shell resumes it, or at once if no shell can.
-fn stop(screen: Option<&mut Screen>, group: bool) -> Option<Result<Code, Fault>> {
+fn suspend(screen: Option<&mut Screen>, whole_group: bool) -> Option<Result<Code, Fault>> {
     if screen.is_some() {
         screen::restore();
     }
-    signals::suspend(group);
+    signals::suspend(whole_group);
     resume(screen)
 }
 
 /// Sets up the terminal again, since another program may have changed it.
 fn resume(screen: Option<&mut Screen>) -> Option<Result<Code, Fault>> {
-    screen?.again().err().map(|error| Err(terminal_gone(error)))
+    screen?.reenter().err().map(|error| Err(terminal_gone(error)))
 }
 
 fn terminal_gone(error: io::Error) -> Fault {
@@ -180,11 +182,11 @@ fn terminal_gone(error: io::Error) -> Fault {
 fn read_keys(sender: Sender<Event>) {
     thread::spawn(move || {
         loop {
-            let (event, is_over) = match event::read() {
-                Ok(event) => (Event::Typed(event), false),
+            let (event, is_last) = match event::read() {
+                Ok(event) => (Event::Input(event), false),
                 Err(error) => (Event::TerminalGone(error), true),
             };
-            if sender.send(event).is_err() || is_over {
+            if sender.send(event).is_err() || is_last {
                 return;
             }
         }
@@ -193,16 +195,16 @@ fn read_keys(sender: Sender<Event>) {
 
 /// Forwards signals as events, on a thread that runs until the process exits.
 fn read_signals(sender: Sender<Event>) -> io::Result<()> {
-    let next = signals::blocking_reader(&signals::TERMINAL_RESET)?;
+    let next_signal = signals::blocking_reader(&signals::TERMINAL_RESET)?;
     thread::Builder::new().name("leasehold-top-signals".into()).spawn(move || {
         loop {
-            let arrival = next();
-            let _ = sender.send(Event::Signal(arrival));
-            if arrival.is_terminating() {
+            let received = next_signal();
+            let _ = sender.send(Event::Signal(received));
+            if received.is_terminating() {
                 // A terminal that accepts no output would block the exit forever.
-                thread::sleep(STUCK + GOODBYE);
+                thread::sleep(TERMINAL_TIMEOUT + DISCONNECT_TIMEOUT);
                 screen::restore_modes();
-                std::process::exit(128 + arrival.signal);
+                std::process::exit(128 + received.signal);
             }
         }
     })?;

@@ -1,6 +1,6 @@
 //! The state of the screen (rows, filter, sort order, selection) and its key handling, without I/O.
 
-use crate::monitor::{Filter, History, Progress, Snapshot, SnapshotTime};
+use crate::monitor::{Filter, PollTime, Progress, Snapshot, Tracker};
 use leasehold::ResourceName;
 use leasehold::engine::Inspection;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::time::Duration;
 
-const FILTER_MAX: usize = 200;
+const MAX_FILTER_CHARS: usize = 200;
 
 /// A lock.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Row {
     /// A lower bound of its holds per second.
     pub hand_offs: f64,
     /// How often it was lost or revoked.
-    pub ran_out: u32,
+    pub losses: u32,
 }
 
 /// The sort order of the rows.
@@ -51,7 +51,7 @@ pub enum Pane {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyEffect {
     /// Nothing to do.
-    Stay,
+    Nothing,
     /// Exit.
     Quit,
     /// Exit as for Ctrl-C, which also interrupts an enclosing shell loop.
@@ -68,7 +68,7 @@ pub enum KeyEffect {
 #[derive(Debug, Default)]
 pub struct StoreHealth {
     /// The time of the last successful poll, and the round trip to the store.
-    pub last: Option<(SnapshotTime, Duration)>,
+    pub last_poll: Option<(PollTime, Duration)>,
     /// Since when polls have been failing, and the last error.
     pub down: Option<(Duration, String)>,
     /// The progress of a slow listing.
@@ -79,13 +79,13 @@ pub struct StoreHealth {
 #[derive(Debug, Default)]
 pub struct Model {
     rows: Vec<Row>,
-    shown: Vec<usize>,
+    filtered: Vec<usize>,
     /// The rates and loss counts of all locks.
-    pub history: History,
-    chosen: Option<ResourceName>,
+    pub tracker: Tracker,
+    selected: Option<ResourceName>,
     cursor: usize,
     offset: usize,
-    page: usize,
+    page_size: usize,
     pub health: StoreHealth,
     pub sort: Sort,
     pub reverse: bool,
@@ -101,101 +101,101 @@ pub struct Model {
 
 impl Model {
     /// Returns an empty model, for polls at this interval.
-    pub fn new(every: Duration) -> Model {
-        Model { history: History::new(every), page: 1, ..Model::default() }
+    pub fn new(interval: Duration) -> Model {
+        Model { tracker: Tracker::new(interval), page_size: 1, ..Model::default() }
     }
 
     /// Applies the result of a poll.
-    pub fn absorb(&mut self, mut look: Snapshot) {
-        self.history.absorb(&look);
-        let last = Some((look.when, look.round_trip));
-        self.health = StoreHealth { last, ..StoreHealth::default() };
-        if let Pane::Lock(seen) = &mut self.pane {
-            let now = look.all.iter().find(|lock| lock.resource == seen.resource);
-            *seen = now.cloned().unwrap_or_else(|| Inspection::free(seen.resource.clone()));
+    pub fn update(&mut self, mut snapshot: Snapshot) {
+        self.tracker.update(&snapshot);
+        let last_poll = Some((snapshot.time, snapshot.round_trip));
+        self.health = StoreHealth { last_poll, ..StoreHealth::default() };
+        if let Pane::Lock(shown) = &mut self.pane {
+            let current = snapshot.locks.iter().find(|lock| lock.resource == shown.resource);
+            *shown = current.cloned().unwrap_or_else(|| Inspection::free(shown.resource.clone()));
         }
-        let busy = self.history.locks().filter(|(_, lock)| lock.is_free());
-        look.all.extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
+        let busy = self.tracker.locks().filter(|(_, lock)| lock.is_free());
+        snapshot.locks.extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
         let row = |lock: Inspection| {
-            let past = self.history.lock(&lock.resource).map(|it| (it.rate, it.ran_out));
-            let (hand_offs, ran_out) = past.unwrap_or_default();
-            Row { lock, hand_offs, ran_out }
+            let stats = self.tracker.lock(&lock.resource).map(|it| (it.rate, it.losses));
+            let (hand_offs, losses) = stats.unwrap_or_default();
+            Row { lock, hand_offs, losses }
         };
-        self.rows = look.all.into_iter().map(row).collect();
-        self.arrange();
+        self.rows = snapshot.locks.into_iter().map(row).collect();
+        self.refresh_rows();
     }
 
     /// Records that a poll sent at `requested` failed. The rows keep their last state.
-    pub fn fail(&mut self, requested: Duration, why: String) {
+    pub fn on_failure(&mut self, requested: Duration, reason: String) {
         let since = self.health.down.as_ref().map_or(requested, |(since, _)| *since);
-        self.health.down = Some((since, why));
-        self.history.fail();
+        self.health.down = Some((since, reason));
+        self.tracker.on_failure();
     }
 
     /// Returns how many rows match the filter.
-    pub fn count(&self) -> usize {
-        self.shown.len()
+    pub fn match_count(&self) -> usize {
+        self.filtered.len()
     }
 
     /// Returns the rows that fit `height` lines, and which of them is selected.
-    pub fn visible(&mut self, height: usize) -> (Vec<&Row>, usize) {
+    pub fn visible_rows(&mut self, height: usize) -> (Vec<&Row>, usize) {
         if height == 0 {
             return (Vec::new(), 0);
         }
-        let range = self.fit(height);
+        let range = self.scroll_to_cursor(height);
         let selected = self.cursor - range.start;
-        (self.shown[range].iter().map(|&at| &self.rows[at]).collect(), selected)
+        (self.filtered[range].iter().map(|&i| &self.rows[i]).collect(), selected)
     }
 
     /// Handles a key.
-    pub fn press(&mut self, key: KeyEvent) -> KeyEffect {
+    pub fn on_key(&mut self, key: KeyEvent) -> KeyEffect {
         if key.kind == KeyEventKind::Release {
-            return KeyEffect::Stay;
+            return KeyEffect::Nothing;
         }
         if key.modifiers.contains(KeyModifiers::CONTROL) {
-            return self.press_control(key.code);
+            return self.on_control_key(key.code);
         }
         match (self.is_typing, key.code) {
-            (true, code) => self.type_filter(code),
+            (true, code) => self.on_filter_key(code),
             (false, KeyCode::Char('q')) => return KeyEffect::Quit,
-            (false, KeyCode::Esc) => return self.escape(),
+            (false, KeyCode::Esc) => return self.on_escape(),
             (false, KeyCode::Char('p')) => {
                 self.is_paused = !self.is_paused;
                 return KeyEffect::Pause(self.is_paused);
             }
-            (false, code) => self.browse(code),
+            (false, code) => self.on_browse_key(code),
         }
-        KeyEffect::Stay
+        KeyEffect::Nothing
     }
 
-    fn press_control(&mut self, code: KeyCode) -> KeyEffect {
+    fn on_control_key(&mut self, code: KeyCode) -> KeyEffect {
         match code {
             KeyCode::Char('c') => return KeyEffect::Interrupt,
             KeyCode::Char('z') => return KeyEffect::Suspend,
             KeyCode::Char('l') => return KeyEffect::Repaint,
             KeyCode::Char('u') if self.is_typing => {
                 self.filter.clear();
-                self.arrange();
+                self.refresh_rows();
             }
             _ => {}
         }
-        KeyEffect::Stay
+        KeyEffect::Nothing
     }
 
     /// Closes the pane, or else clears the filter, or else quits.
-    fn escape(&mut self) -> KeyEffect {
+    fn on_escape(&mut self) -> KeyEffect {
         if self.pane != Pane::None {
             self.pane = Pane::None;
         } else if !self.filter.is_empty() {
             self.filter.clear();
-            self.arrange();
+            self.refresh_rows();
         } else {
             return KeyEffect::Quit;
         }
-        KeyEffect::Stay
+        KeyEffect::Nothing
     }
 
-    fn type_filter(&mut self, code: KeyCode) {
+    fn on_filter_key(&mut self, code: KeyCode) {
         match code {
             KeyCode::Enter => self.is_typing = false,
             KeyCode::Esc => {
@@ -204,89 +204,90 @@ impl Model {
             }
             KeyCode::Backspace => drop(self.filter.pop()),
             KeyCode::Char(typed)
-                if !typed.is_control() && self.filter.chars().count() < FILTER_MAX =>
+                if !typed.is_control() && self.filter.chars().count() < MAX_FILTER_CHARS =>
             {
                 self.filter.push(typed)
             }
             KeyCode::Up | KeyCode::Down | KeyCode::PageUp | KeyCode::PageDown => {
-                return self.browse(code);
+                return self.on_browse_key(code);
             }
             _ => return,
         }
-        self.arrange();
+        self.refresh_rows();
     }
 
-    fn browse(&mut self, code: KeyCode) {
-        let page = isize::try_from(self.page.max(2) - 1).unwrap_or(isize::MAX);
+    fn on_browse_key(&mut self, code: KeyCode) {
+        let page = isize::try_from(self.page_size.max(2) - 1).unwrap_or(isize::MAX);
         match code {
-            KeyCode::Up | KeyCode::Char('k') => self.step(-1),
-            KeyCode::Down | KeyCode::Char('j') => self.step(1),
-            KeyCode::PageUp => self.step(-page),
-            KeyCode::PageDown => self.step(page),
-            KeyCode::Home | KeyCode::Char('g') => self.step(isize::MIN),
-            KeyCode::End | KeyCode::Char('G') => self.step(isize::MAX),
+            KeyCode::Up | KeyCode::Char('k') => self.move_by(-1),
+            KeyCode::Down | KeyCode::Char('j') => self.move_by(1),
+            KeyCode::PageUp => self.move_by(-page),
+            KeyCode::PageDown => self.move_by(page),
+            KeyCode::Home | KeyCode::Char('g') => self.move_by(isize::MIN),
+            KeyCode::End | KeyCode::Char('G') => self.move_by(isize::MAX),
             KeyCode::Char('/') => self.is_typing = true,
             KeyCode::Char('s') => self.sort_by(self.sort.next(), false),
             KeyCode::Char('r') => self.sort_by(self.sort, !self.reverse),
             KeyCode::Char('?') if self.pane == Pane::Help => self.pane = Pane::None,
-            KeyCode::Char('?') => self.open(Pane::Help),
+            KeyCode::Char('?') => self.open_pane(Pane::Help),
             KeyCode::Enter if self.pane != Pane::None => self.pane = Pane::None,
             KeyCode::Enter => {
-                if let Some(&at) = self.shown.get(self.cursor) {
-                    self.open(Pane::Lock(self.rows[at].lock.clone()));
+                if let Some(&i) = self.filtered.get(self.cursor) {
+                    self.open_pane(Pane::Lock(self.rows[i].lock.clone()));
                 }
             }
             _ => {}
         }
     }
 
-    fn open(&mut self, pane: Pane) {
+    fn open_pane(&mut self, pane: Pane) {
         self.pane = pane;
         self.scroll = 0;
     }
 
     fn sort_by(&mut self, sort: Sort, reverse: bool) {
         (self.sort, self.reverse) = (sort, reverse);
-        self.arrange();
+        self.refresh_rows();
     }
 
     /// Scrolls the pane if one is open. Otherwise moves the selection, which then follows its lock.
-    fn step(&mut self, by: isize) {
+    fn move_by(&mut self, step: isize) {
         if self.pane != Pane::None {
-            self.scroll = self.scroll.saturating_add_signed(by);
+            self.scroll = self.scroll.saturating_add_signed(step);
             return;
         }
-        self.cursor = self.cursor.saturating_add_signed(by).min(self.shown.len().saturating_sub(1));
-        let chosen = self.shown.get(self.cursor).map(|&at| self.rows[at].lock.resource.clone());
+        self.cursor =
+            self.cursor.saturating_add_signed(step).min(self.filtered.len().saturating_sub(1));
+        let selected = self.filtered.get(self.cursor).map(|&i| self.rows[i].lock.resource.clone());
         // In the first row the selection does not follow its lock, so that the top stays visible.
-        self.chosen = chosen.filter(|_| self.cursor > 0);
+        self.selected = selected.filter(|_| self.cursor > 0);
     }
 
     /// Filters and sorts the rows again. The selection stays with its lock, else at its position.
-    fn arrange(&mut self) {
-        let wanted = Filter::new(&self.filter);
-        let is_wanted =
-            |row: &Row| wanted.matches(row.lock.resource.as_str(), row.lock.holders.iter());
-        let mut shown: Vec<usize> =
-            (0..self.rows.len()).filter(|&at| is_wanted(&self.rows[at])).collect();
-        shown.sort_by(|&a, &b| {
+    fn refresh_rows(&mut self) {
+        let filter = Filter::new(&self.filter);
+        let is_match =
+            |row: &Row| filter.matches(row.lock.resource.as_str(), row.lock.holders.iter());
+        let mut filtered: Vec<usize> =
+            (0..self.rows.len()).filter(|&i| is_match(&self.rows[i])).collect();
+        filtered.sort_by(|&a, &b| {
             let (a, b) = (&self.rows[a], &self.rows[b]);
             let order = self.sort.compare(a, b);
             if self.reverse { order.reverse() } else { order }
                 .then_with(|| a.lock.resource.cmp(&b.lock.resource))
         });
-        self.shown = shown;
-        let find = |name| self.shown.iter().position(|&at| &self.rows[at].lock.resource == name);
-        let position = self.chosen.as_ref().map_or(0, |name| find(name).unwrap_or(self.cursor));
-        self.cursor = position.min(self.shown.len().saturating_sub(1));
+        self.filtered = filtered;
+        let find = |name| self.filtered.iter().position(|&i| &self.rows[i].lock.resource == name);
+        let position = self.selected.as_ref().map_or(0, |name| find(name).unwrap_or(self.cursor));
+        self.cursor = position.min(self.filtered.len().saturating_sub(1));
     }
 
-    fn fit(&mut self, height: usize) -> Range<usize> {
-        self.page = height;
-        let last = self.shown.len().saturating_sub(height);
+    fn scroll_to_cursor(&mut self, height: usize) -> Range<usize> {
+        self.page_size = height;
+        let max = self.filtered.len().saturating_sub(height);
         self.offset =
-            self.offset.min(last).min(self.cursor).max((self.cursor + 1).saturating_sub(height));
-        self.offset..(self.offset + height).min(self.shown.len()).max(self.offset)
+            self.offset.min(max).min(self.cursor).max((self.cursor + 1).saturating_sub(height));
+        self.offset..(self.offset + height).min(self.filtered.len()).max(self.offset)
     }
 }
 
@@ -324,29 +325,29 @@ impl Sort {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use crate::monitor::fixtures::{claim, lock_with, snapshot};
     use leasehold::{ClaimInfo, ClientInfo};
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
         let mut holder = claim(1, age, [age * 1000, 0]);
         holder.about =
             Some(ClientInfo { host: "Host-7".into(), pid: 7, program: "p".into(), label: None });
-        lock_of(name, vec![holder], vec![ClaimInfo::default(); waiters])
+        lock_with(name, vec![holder], vec![ClaimInfo::default(); waiters])
     }
 
     fn model() -> Model {
         let mut model = Model::new(Duration::from_secs(1));
-        model.absorb(snapshot(0, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 7, 1)]));
+        model.update(snapshot(0, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 7, 1)]));
         model
     }
 
     fn names(model: &mut Model) -> Vec<String> {
-        model.visible(100).0.iter().map(|row| row.lock.resource.to_string()).collect()
+        model.visible_rows(100).0.iter().map(|row| row.lock.resource.to_string()).collect()
     }
 
     fn selected(model: &mut Model) -> String {
-        let (rows, at) = model.visible(100);
-        rows[at].lock.resource.to_string()
+        let (rows, i) = model.visible_rows(100);
+        rows[i].lock.resource.to_string()
     }
 
     fn press(model: &mut Model, keys: &str) {
@@ -357,7 +358,7 @@ mod tests {
                 '\u{8}' => KeyCode::Backspace,
                 key => KeyCode::Char(key),
             };
-            assert_eq!(model.press(KeyEvent::from(code)), KeyEffect::Stay, "{key:?}");
+            assert_eq!(model.on_key(KeyEvent::from(code)), KeyEffect::Nothing, "{key:?}");
         }
     }
 
@@ -365,7 +366,7 @@ mod tests {
     fn rows_are_sorted_by_name_age_waiters_and_hand_offs() {
         let mut model = model();
         let locks = vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 1, 1)];
-        model.absorb(snapshot(1000, locks));
+        model.update(snapshot(1000, locks));
         let mut orders = Vec::new();
         for _ in 0..5 {
             orders.push((model.sort.name(), names(&mut model).join(" ")));
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn the_filter_is_a_text_in_name_or_holder_or_a_pattern_of_the_name() {
+    fn filter_matches_name_holder_or_glob() {
         let mut model = model();
         for (filter, expected) in [
             ("A:", vec!["a:1", "a:2"]),
@@ -402,22 +403,22 @@ mod tests {
         press(&mut model, "/a:2x\u{8}\n");
         assert_eq!((names(&mut model), model.is_typing), (vec!["a:2".to_string()], false));
         press(&mut model, "\u{1b}");
-        assert_eq!(model.press(KeyEvent::from(KeyCode::Esc)), KeyEffect::Quit);
+        assert_eq!(model.on_key(KeyEvent::from(KeyCode::Esc)), KeyEffect::Quit);
     }
 
     #[test]
-    fn letters_are_text_while_the_filter_is_typed_and_ctrl_c_still_quits() {
+    fn filter_input_takes_letters_but_ctrl_c_quits() {
         let mut model = model();
         press(&mut model, "/qsrp?j");
         assert_eq!((model.filter.as_str(), model.is_paused), ("qsrp?j", false));
         assert_eq!(
-            model.press(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)),
+            model.on_key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)),
             KeyEffect::Interrupt
         );
     }
 
     #[test]
-    fn the_selection_stays_with_its_lock_and_at_the_top_with_its_place() {
+    fn selection_follows_its_lock_except_in_first_row() {
         let mut model = model();
         press(&mut model, "s");
         assert_eq!(selected(&mut model), "a:2");
@@ -427,18 +428,18 @@ mod tests {
         assert_eq!(selected(&mut model), "b:1");
         press(&mut model, "s");
         assert_eq!((model.sort, selected(&mut model).as_str()), (Sort::Name, "b:1"));
-        model.absorb(snapshot(1000, vec![lock("a:1", 5, 0)]));
+        model.update(snapshot(1000, vec![lock("a:1", 5, 0)]));
         assert_eq!(selected(&mut model), "a:1");
-        model.absorb(snapshot(2000, vec![]));
-        assert_eq!(model.visible(10).0.len(), 0);
+        model.update(snapshot(2000, vec![]));
+        assert_eq!(model.visible_rows(10).0.len(), 0);
         press(&mut model, "jk\n");
         assert_eq!(model.pane, Pane::None);
     }
 
     #[test]
-    fn the_selected_row_is_always_in_sight() {
+    fn selected_row_is_always_visible() {
         let mut model = Model::new(Duration::from_secs(1));
-        model.absorb(snapshot(0, (0..100).map(|at| lock(&format!("l{at:03}"), at, 0)).collect()));
+        model.update(snapshot(0, (0..100).map(|i| lock(&format!("l{i:03}"), i, 0)).collect()));
         for (keys, height) in [
             (vec![KeyCode::End], 5),
             (vec![KeyCode::PageUp; 3], 5),
@@ -448,40 +449,40 @@ mod tests {
             (vec![KeyCode::Home], 3),
         ] {
             for key in keys {
-                let _ = model.press(KeyEvent::from(key));
+                let _ = model.on_key(KeyEvent::from(key));
             }
-            let (rows, at) = model.visible(height);
+            let (rows, i) = model.visible_rows(height);
             let count = rows.len();
-            assert!(count <= height && (height == 0 || at < count), "{height}: {at} of {count}");
+            assert!(count <= height && (height == 0 || i < count), "{height}: {i} of {count}");
         }
     }
 
     #[test]
-    fn a_pane_shows_its_lock_even_when_that_is_free() {
+    fn pane_stays_open_when_its_lock_is_free() {
         let mut model = model();
         press(&mut model, "j\n");
-        assert!(matches!(&model.pane, Pane::Lock(seen) if seen.waiters.len() == 2));
-        model.absorb(snapshot(1000, vec![lock("a:1", 6, 0)]));
+        assert!(matches!(&model.pane, Pane::Lock(shown) if shown.waiters.len() == 2));
+        model.update(snapshot(1000, vec![lock("a:1", 6, 0)]));
         assert_eq!(model.pane, Pane::Lock(Inspection::free(ResourceName::new("a:2").unwrap())));
         press(&mut model, "\u{1b}");
         assert_eq!(model.pane, Pane::None);
     }
 
     #[test]
-    fn the_store_is_down_since_the_first_look_that_did_not_succeed() {
+    fn outage_starts_at_first_failed_poll() {
         let mut model = model();
-        model.fail(Duration::from_secs(3), "x".into());
-        model.fail(Duration::from_secs(4), "y".into());
+        model.on_failure(Duration::from_secs(3), "x".into());
+        model.on_failure(Duration::from_secs(4), "y".into());
         assert_eq!(model.health.down, Some((Duration::from_secs(3), "y".into())));
-        assert_eq!((names(&mut model).len(), model.history.totals()), (3, (3, 3)));
-        model.absorb(snapshot(5000, vec![]));
+        assert_eq!((names(&mut model).len(), model.tracker.totals()), (3, (3, 3)));
+        model.update(snapshot(5000, vec![]));
         assert_eq!(model.health.down, None);
     }
 
     #[test]
-    fn a_pause_is_asked_for_and_ended() {
+    fn p_key_toggles_pause() {
         let mut model = model();
-        assert_eq!(model.press(KeyEvent::from(KeyCode::Char('p'))), KeyEffect::Pause(true));
-        assert_eq!(model.press(KeyEvent::from(KeyCode::Char('p'))), KeyEffect::Pause(false));
+        assert_eq!(model.on_key(KeyEvent::from(KeyCode::Char('p'))), KeyEffect::Pause(true));
+        assert_eq!(model.on_key(KeyEvent::from(KeyCode::Char('p'))), KeyEffect::Pause(false));
     }
 }

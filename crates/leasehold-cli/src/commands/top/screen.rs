@@ -15,7 +15,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// True while the terminal is in raw mode and shows the alternate screen.
-static OURS: AtomicBool = AtomicBool::new(false);
+static IS_ACTIVE: AtomicBool = AtomicBool::new(false);
 
 /// The terminal with an alternate screen, which is left when this is dropped.
 ///
@@ -56,7 +56,7 @@ impl Screen {
         self.next.resize(area);
         self.next.reset();
         paint(&mut self.next);
-        forget_wide_rows(&mut self.shown, &self.next);
+        invalidate_wide_rows(&mut self.shown, &self.next);
         self.backend.draw(self.shown.diff(&self.next).into_iter())?;
         Backend::flush(&mut self.backend)?;
         std::mem::swap(&mut self.shown, &mut self.next);
@@ -67,7 +67,7 @@ impl Screen {
     ///
     /// # Errors
     /// Errors of the operating system.
-    pub fn again(&mut self) -> io::Result<()> {
+    pub fn reenter(&mut self) -> io::Result<()> {
         // Other programs may have changed the modes while crossterm still assumes raw mode.
         restore_modes();
         self.shown = Buffer::default();
@@ -77,7 +77,7 @@ impl Screen {
 
 /// Forces a full redraw of changed rows that had wide characters. If one half of a wide character
 /// is overwritten, terminals differ in how they show the other half.
-fn forget_wide_rows(shown: &mut Buffer, next: &Buffer) {
+fn invalidate_wide_rows(shown: &mut Buffer, next: &Buffer) {
     let width = usize::from(shown.area.width).max(1);
     for (old, new) in shown.content.chunks_mut(width).zip(next.content.chunks(width)) {
         let is_wide =
@@ -100,7 +100,7 @@ impl Drop for Screen {
 
 /// Restores the terminal, if the screen is active.
 pub fn restore() {
-    if OURS.swap(false, Ordering::AcqRel) {
+    if IS_ACTIVE.swap(false, Ordering::AcqRel) {
         let _ = execute!(stdout(), ResetColor, LeaveAlternateScreen, Show);
         let _ = disable_raw_mode();
     }
@@ -108,14 +108,14 @@ pub fn restore() {
 
 /// Leaves raw mode. This works even if the terminal accepts no more output.
 pub fn restore_modes() {
-    if OURS.load(Ordering::Acquire) {
+    if IS_ACTIVE.load(Ordering::Acquire) {
         let _ = disable_raw_mode();
     }
 }
 
 fn enter() -> io::Result<()> {
     enable_raw_mode()?;
-    OURS.store(true, Ordering::Release);
+    IS_ACTIVE.store(true, Ordering::Release);
     let mut out = stdout();
     let entered = queue!(out, EnterAlternateScreen, Hide).and_then(|()| out.flush());
     if entered.is_err() {
@@ -128,13 +128,13 @@ fn enter() -> io::Result<()> {
 fn restore_on_panic() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let before = std::panic::take_hook();
-        let here = std::thread::current().id();
+        let previous_hook = std::panic::take_hook();
+        let main_thread = std::thread::current().id();
         std::panic::set_hook(Box::new(move |info| {
-            let was_ours = OURS.load(Ordering::Acquire);
+            let was_active = IS_ACTIVE.load(Ordering::Acquire);
             restore();
-            before(info);
-            if was_ours && std::thread::current().id() != here {
+            previous_hook(info);
+            if was_active && std::thread::current().id() != main_thread {
                 std::process::exit(101);
             }
         }));
@@ -153,15 +153,15 @@ mod tests {
     use std::process::{Command, Stdio};
 
     /// Set in the child process that runs on the terminal. It names the thread that panics.
-    const ROLE: &str = "LEASEHOLD_TEST_PANIC";
-    const SELF: &str = "commands::top::screen::tests::any_panic_restores_terminal_before_printing";
+    const PANIC_ENV: &str = "LEASEHOLD_TEST_PANIC";
+    const TEST: &str = "commands::top::screen::tests::any_panic_restores_terminal_before_printing";
 
-    fn panic_on_a_screen(whose: &str) {
+    fn panic_on_screen(thread: &str) {
         let mut screen = Screen::enter().unwrap();
         screen
             .draw(|buffer| buffer.set_string(0, 0, "shown", ratatui::style::Style::new()))
             .unwrap();
-        if whose == "main" {
+        if thread == "main" {
             panic!("test panic");
         }
         std::thread::spawn(|| panic!("test panic"));
@@ -169,71 +169,71 @@ mod tests {
     }
 
     /// Reads up to an end marker, since Linux may drop unread output once the child side closes.
-    fn text_of(mut terminal: File, side: OwnedFd) -> String {
+    fn read_output(mut terminal: File, tty: OwnedFd) -> String {
         const END: &str = "the end of the text";
-        File::from(side).write_all(END.as_bytes()).unwrap();
-        let (mut text, mut part) = (Vec::new(), [0; 4096]);
+        File::from(tty).write_all(END.as_bytes()).unwrap();
+        let (mut text, mut chunk) = (Vec::new(), [0; 4096]);
         while !text.ends_with(END.as_bytes()) {
-            let count = terminal.read(&mut part).unwrap();
-            text.extend_from_slice(&part[..count]);
+            let count = terminal.read(&mut chunk).unwrap();
+            text.extend_from_slice(&chunk[..count]);
         }
         String::from_utf8_lossy(&text).into_owned()
     }
 
     #[test]
-    fn a_row_that_had_a_wide_character_is_drawn_as_a_whole() {
+    fn row_that_had_wide_character_is_fully_redrawn() {
         let mut shown = Buffer::with_lines(["鎖abc", "鎖abc", "abcde"]);
         let next = Buffer::with_lines(["xyabc", "鎖abc", "abxde"]);
-        forget_wide_rows(&mut shown, &next);
+        invalidate_wide_rows(&mut shown, &next);
         let drawn: Vec<(u16, u16)> =
             shown.diff(&next).into_iter().map(|(x, y, _)| (x, y)).collect();
         assert_eq!(drawn, [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (2, 2)]);
     }
 
     #[test]
-    fn a_panic_of_any_thread_gives_the_terminal_back_and_is_told_there() {
-        if let Ok(whose) = std::env::var(ROLE) {
-            return panic_on_a_screen(&whose);
+    fn any_panic_restores_terminal_before_printing() {
+        if let Ok(thread) = std::env::var(PANIC_ENV) {
+            return panic_on_screen(&thread);
         }
-        for whose in ["main", "other"] {
+        for thread in ["main", "other"] {
             let terminal =
                 openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
             grantpt(&terminal).unwrap();
             unlockpt(&terminal).unwrap();
             let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
-            let side = OwnedFd::from(OpenOptions::new().read(true).write(true).open(name).unwrap());
-            let stdio = || Stdio::from(side.try_clone().unwrap());
+            let tty = OwnedFd::from(OpenOptions::new().read(true).write(true).open(name).unwrap());
+            let stdio = || Stdio::from(tty.try_clone().unwrap());
             let mut child = Command::new("setsid");
             child.arg("--ctty").arg(std::env::current_exe().unwrap()).args([
-                SELF,
+                TEST,
                 "--exact",
                 "--nocapture",
             ]);
             child
-                .env(ROLE, whose)
+                .env(PANIC_ENV, thread)
                 .env("RUST_BACKTRACE", "0")
                 .stdin(stdio())
                 .stdout(stdio())
                 .stderr(stdio());
             let status = child.spawn().unwrap().wait().unwrap();
-            assert_eq!(status.code(), Some(101), "{whose}");
-            let modes = tcgetattr(&side).unwrap().local_modes;
+            assert_eq!(status.code(), Some(101), "{thread}");
+            let modes = tcgetattr(&tty).unwrap().local_modes;
             assert!(
                 modes.contains(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG),
-                "{whose}"
+                "{thread}"
             );
-            let told = text_of(File::from(terminal), side);
-            let at = |text: &str| {
-                told.find(text).unwrap_or_else(|| panic!("{whose}: no {text:?} in {told:?}"))
+            let output = read_output(File::from(terminal), tty);
+            let find = |text: &str| {
+                output.find(text).unwrap_or_else(|| panic!("{thread}: no {text:?} in {output:?}"))
             };
             let order = [
-                at("\x1b[?1049h"),
-                at("shown"),
-                at("\x1b[?1049l"),
-                at("\x1b[?25h"),
-                at("test panic"),
+                find("\x1b[?1049h"),
+                find("shown"),
+                find("\x1b[?1049l"),
+                find("\x1b[?25h"),
+                find("test panic"),
             ];
-            assert!(order.is_sorted(), "{whose}: {order:?}");
+            assert!(order.is_sorted(), "{thread}: {order:?}");
         }
     }
 }

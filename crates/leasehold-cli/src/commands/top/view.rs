@@ -1,6 +1,6 @@
 //! Draws the model: header, rows, pane, keys. Formats only the text that fits the screen.
 
-use super::columns::{Cells, columns, count, short_rate};
+use super::columns::{Cells, fit_columns, format_rate, format_waiters};
 use super::model::{Model, Pane};
 use crate::args::COLUMNS_HELP;
 use crate::output::stderr::printable;
@@ -33,24 +33,24 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
     if area.is_empty() {
         return;
     }
-    let heads = header(model, context, area.height);
-    let keys = footer(model, area);
+    let header_lines = header(model, context, area.height);
+    let footer_lines = footer(model, area);
     let mut rest = area;
-    for (text, style) in &heads {
-        put(buffer, take_top(&mut rest, 1), text, context.style(*style));
+    for (text, style) in &header_lines {
+        draw_text(buffer, take_top(&mut rest, 1), text, context.style(*style));
     }
-    for (text, line) in keys.iter().rev().map(|text| (text, take_bottom(&mut rest, 1))) {
-        put(buffer, line, text, context.style(TextKind::Keys));
+    for (text, line) in footer_lines.iter().rev().map(|text| (text, take_bottom(&mut rest, 1))) {
+        draw_text(buffer, line, text, context.style(TextKind::Keys));
     }
     match model.pane.clone() {
-        Pane::None => rows(buffer, rest, model, context),
-        Pane::Help => pane(buffer, rest, &help(), &mut model.scroll),
-        Pane::Lock(seen) => {
+        Pane::None => draw_rows(buffer, rest, model, context),
+        Pane::Help => draw_pane(buffer, rest, &help_text(), &mut model.scroll),
+        Pane::Lock(lock) => {
             let height = if rest.height >= 12 { rest.height / 2 } else { rest.height };
             let mut below = take_bottom(&mut rest, height);
-            rows(buffer, rest, model, context);
-            lock_title(buffer, take_top(&mut below, 1), &seen, context);
-            pane(buffer, below, &view::inspect_table(&seen), &mut model.scroll);
+            draw_rows(buffer, rest, model, context);
+            draw_lock_title(buffer, take_top(&mut below, 1), &lock, context);
+            draw_pane(buffer, below, &view::inspect_table(&lock), &mut model.scroll);
         }
     }
 }
@@ -60,27 +60,27 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
 pub enum TextKind {
     Plain,
     Title,
-    Columns,
+    Heading,
     Keys,
-    Note,
-    Bad,
+    Warning,
+    Alert,
     Selected,
-    Old,
+    Stale,
 }
 
 impl ScreenContext {
-    fn style(&self, look: TextKind) -> Style {
+    fn style(&self, kind: TextKind) -> Style {
         let colour = |style: Style, colour| if self.colours { style.fg(colour) } else { style };
         let style = Style::new();
-        match look {
+        match kind {
             TextKind::Plain => style,
             TextKind::Title => style.add_modifier(Modifier::BOLD),
-            TextKind::Columns => style.add_modifier(Modifier::BOLD | Modifier::UNDERLINED),
+            TextKind::Heading => style.add_modifier(Modifier::BOLD | Modifier::UNDERLINED),
             TextKind::Keys => colour(style, Color::Cyan),
-            TextKind::Note => colour(style, Color::Yellow),
-            TextKind::Bad => colour(style.add_modifier(Modifier::BOLD), Color::Red),
+            TextKind::Warning => colour(style, Color::Yellow),
+            TextKind::Alert => colour(style.add_modifier(Modifier::BOLD), Color::Red),
             TextKind::Selected => style.add_modifier(Modifier::REVERSED),
-            TextKind::Old => style.add_modifier(Modifier::DIM),
+            TextKind::Stale => style.add_modifier(Modifier::DIM),
         }
     }
 }
@@ -102,55 +102,55 @@ fn take_bottom(rest: &mut Rect, lines: u16) -> Rect {
 fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, TextKind)> {
     let title = format!("leasehold top  {}  {}", context.clock, printable(&context.store));
     let title = (title, TextKind::Title);
-    let counts = (counts(model), TextKind::Plain);
-    let alert = alert(model, context);
+    let summary = (summary_line(model), TextKind::Plain);
+    let alert = alert_line(model, context);
     match height {
-        10.. => vec![title, counts, alert.unwrap_or_else(|| (order(model), TextKind::Plain))],
-        7..10 => vec![title, alert.unwrap_or(counts)],
-        _ => vec![alert.unwrap_or(counts)],
+        10.. => vec![title, summary, alert.unwrap_or_else(|| (sort_line(model), TextKind::Plain))],
+        7..10 => vec![title, alert.unwrap_or(summary)],
+        _ => vec![alert.unwrap_or(summary)],
     }
 }
 
-fn counts(model: &Model) -> String {
-    let Some((when, round_trip)) = model.health.last else { return "no data yet".into() };
-    let (held, waiting) = model.history.totals();
-    let (rate, ran_out) = (short_rate(model.history.rate), model.history.ran_out);
+fn summary_line(model: &Model) -> String {
+    let Some((time, round_trip)) = model.health.last_poll else { return "no data yet".into() };
+    let (held, waiting) = model.tracker.totals();
+    let (rate, losses) = (format_rate(model.tracker.rate), model.tracker.losses);
     let mut text = format!("{held} held · {waiting} waiting · {rate} hand-offs/s");
-    if let Some(hottest) = model.history.hottest() {
+    if let Some(hottest) = model.tracker.hottest() {
         text += &format!(", most on {}", printable(hottest.as_str()));
     }
-    if ran_out > 0 {
-        text += &format!(" · {ran_out} ran out");
+    if losses > 0 {
+        text += &format!(" · {losses} ran out");
     }
-    let took = fine(when.answered - when.requested);
-    text + &format!(" · round trip {} · poll {took}", fine(round_trip))
+    let elapsed = format_latency(time.received - time.requested);
+    text + &format!(" · round trip {} · poll {elapsed}", format_latency(round_trip))
 }
 
 /// Returns a status line if the rows are not up to date. It takes priority over the summary.
-fn alert(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
+fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
     let age = |at: Duration| context.now.saturating_sub(at);
-    let seen = model.health.last.map(|(when, _)| when);
-    let old =
-        seen.map_or(String::new(), |when| format!(" — data is {} old", humane(age(when.answered))));
-    if let Some((since, why)) = &model.health.down {
-        let text = format!("store down since {}: {}{old}", humane(age(*since)), printable(why));
-        return Some((text, TextKind::Bad));
+    let last_poll = model.health.last_poll.map(|(time, _)| time);
+    let note = last_poll
+        .map_or(String::new(), |time| format!(" — data is {} old", humane(age(time.received))));
+    if let Some((since, reason)) = &model.health.down {
+        let text = format!("store down since {}: {}{note}", humane(age(*since)), printable(reason));
+        return Some((text, TextKind::Alert));
     }
-    let text = match (seen, model.health.progress) {
-        (Some(_), _) if model.is_paused => format!("paused{old}; p resumes"),
-        (_, Some((read, all @ 1..))) => format!("listing the locks: {read} of {all}{old}"),
+    let text = match (last_poll, model.health.progress) {
+        (Some(_), _) if model.is_paused => format!("paused{note}; p resumes"),
+        (_, Some((read, total @ 1..))) => format!("listing the locks: {read} of {total}{note}"),
         (None, _) => "waiting for the store …".into(),
-        (_, Some(_)) => format!("listing the locks …{old}"),
+        (_, Some(_)) => format!("listing the locks …{note}"),
         _ => return None,
     };
-    Some((text, TextKind::Note))
+    Some((text, TextKind::Warning))
 }
 
-fn order(model: &Model) -> String {
-    let order = if model.reverse { ", reversed" } else { "" };
-    let mut text = format!("sorted by {}{order}", model.sort.name());
+fn sort_line(model: &Model) -> String {
+    let suffix = if model.reverse { ", reversed" } else { "" };
+    let mut text = format!("sorted by {}{suffix}", model.sort.name());
     if !model.filter.is_empty() {
-        text += &format!(" · {} match {:?}", model.count(), model.filter);
+        text += &format!(" · {} match {:?}", model.match_count(), model.filter);
     }
     text
 }
@@ -165,19 +165,19 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
     }
     let pause = if model.is_paused { "p resume" } else { "p pause" };
     let browsing = "q quit,? help,↑↓ select,/ filter,s sort,r reverse,⏎ inspect";
-    let words = match model.pane {
+    let hints = match model.pane {
         Pane::None => format!("{browsing},{pause},PgUp PgDn page,Esc back"),
         _ => format!("Esc close,q quit,↑↓ scroll,{pause},PgUp PgDn page"),
     };
     let mut lines = vec![String::new()];
-    for word in words.split(',') {
+    for hint in hints.split(',') {
         let line = lines.last_mut().expect("there is a line from the start");
-        let gap = if line.is_empty() { "" } else { " · " };
-        if Span::raw(format!("{line}{gap}{word}")).width() <= usize::from(area.width) {
-            *line += gap;
-            *line += word;
+        let separator = if line.is_empty() { "" } else { " · " };
+        if Span::raw(format!("{line}{separator}{hint}")).width() <= usize::from(area.width) {
+            *line += separator;
+            *line += hint;
         } else {
-            lines.push(word.into());
+            lines.push(hint.into());
         }
     }
     // A short screen needs its lines for the rows.
@@ -185,51 +185,51 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
     lines
 }
 
-fn rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &ScreenContext) {
-    let is_old = model.health.down.is_some();
-    let is_empty = model.health.last.is_some() && model.count() == 0;
-    let nothing = if model.filter.is_empty() {
+fn draw_rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &ScreenContext) {
+    let is_stale = model.health.down.is_some();
+    let is_empty = model.health.last_poll.is_some() && model.match_count() == 0;
+    let empty_text = if model.filter.is_empty() {
         "no lock is held or waited for"
     } else {
         "no lock matches the filter"
     };
     // On two lines, two locks are more useful than a heading and one lock.
     let heading = if area.height > 2 { take_top(&mut area, 1) } else { Rect::ZERO };
-    let (visible, selected) = model.visible(usize::from(area.height));
+    let (visible, selected) = model.visible_rows(usize::from(area.height));
     let cells: Vec<Cells> = visible.iter().map(|row| Cells::new(row)).collect();
-    let columns = columns(area.width, &cells);
+    let columns = fit_columns(area.width, &cells);
     if !heading.is_empty() {
         let titles: Vec<(u16, &str)> =
             columns.iter().map(|column| (column.width, column.title)).collect();
-        line(buffer, heading, &titles, context.style(TextKind::Columns));
+        draw_cells(buffer, heading, &titles, context.style(TextKind::Heading));
     }
     if is_empty {
         let first = Rect { height: area.height.min(1), ..area };
-        put(buffer, first, nothing, context.style(TextKind::Plain));
+        draw_text(buffer, first, empty_text, context.style(TextKind::Plain));
     }
     for (at, cells) in cells.iter().enumerate() {
-        let here = Rect { y: area.y + at as u16, height: 1, ..area };
-        let mut style = context.style(if is_old { TextKind::Old } else { cells.look });
+        let row_area = Rect { y: area.y + at as u16, height: 1, ..area };
+        let mut style = context.style(if is_stale { TextKind::Stale } else { cells.style });
         if at == selected {
             style = style.patch(context.style(TextKind::Selected));
         }
         let texts: Vec<(u16, &str)> =
-            columns.iter().map(|column| (column.width, cells.of(column.field))).collect();
-        line(buffer, here, &texts, style);
+            columns.iter().map(|column| (column.width, cells.text(column.field))).collect();
+        draw_cells(buffer, row_area, &texts, style);
     }
 }
 
-fn line(buffer: &mut Buffer, area: Rect, cells: &[(u16, &str)], style: Style) {
+fn draw_cells(buffer: &mut Buffer, area: Rect, cells: &[(u16, &str)], style: Style) {
     buffer.set_style(area, style);
     let mut x = area.x;
     for &(width, text) in cells {
-        put(buffer, Rect { x, width: width.min(area.right() - x), ..area }, text, style);
+        draw_text(buffer, Rect { x, width: width.min(area.right() - x), ..area }, text, style);
         x = x.saturating_add(width + 1).min(area.right());
     }
 }
 
 /// Writes one line. Text that does not fit ends in `…`.
-fn put(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
+fn draw_text(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
     if area.is_empty() {
         return;
     }
@@ -243,14 +243,14 @@ fn put(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
     }
 }
 
-fn lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: &ScreenContext) {
+fn draw_lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: &ScreenContext) {
     let (name, held) = (printable(lock.resource.as_str()), lock.holders.len());
-    let title = format!("{name} — {held} held, {} waiting ", count(lock.waiters.len()));
+    let title = format!("{name} — {held} held, {} waiting ", format_waiters(lock.waiters.len()));
     buffer.set_style(area, context.style(TextKind::Title));
-    put(buffer, area, &title, context.style(TextKind::Columns));
+    draw_text(buffer, area, &title, context.style(TextKind::Heading));
 }
 
-fn pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
+fn draw_pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
     if area.is_empty() {
         return;
     }
@@ -259,11 +259,11 @@ fn pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
         text.lines().map(|line| Span::raw(line).width().div_ceil(width).max(1)).sum();
     *scroll = (*scroll).min(lines.saturating_sub(usize::from(area.height.min(3))));
     Clear.render(area, buffer);
-    let from = u16::try_from(*scroll).unwrap_or(u16::MAX);
-    Paragraph::new(text).wrap(Wrap { trim: false }).scroll((from, 0)).render(area, buffer);
+    let offset = u16::try_from(*scroll).unwrap_or(u16::MAX);
+    Paragraph::new(text).wrap(Wrap { trim: false }).scroll((offset, 0)).render(area, buffer);
 }
 
-fn help() -> String {
+fn help_text() -> String {
     format!(
         "Nothing here changes a lock.\n\n\
          q            quit; also Ctrl-C, and Esc if there is nothing to close\n\
@@ -279,11 +279,11 @@ fn help() -> String {
 }
 
 /// Formats a duration, to a tenth of a millisecond if it is short.
-fn fine(span: Duration) -> String {
-    if span < Duration::from_millis(10) {
-        format!("{:.1}ms", span.as_secs_f64() * 1000.0)
+fn format_latency(duration: Duration) -> String {
+    if duration < Duration::from_millis(10) {
+        format!("{:.1}ms", duration.as_secs_f64() * 1000.0)
     } else {
-        humane(span)
+        humane(duration)
     }
 }
 
@@ -296,7 +296,7 @@ fn tail(text: &str, width: usize) -> String {
 mod tests {
     use super::*;
     use crate::monitor::Snapshot;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use crate::monitor::fixtures::{claim, lock_with, snapshot};
     use leasehold::{ClaimId, ClientInfo, Token};
     use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
@@ -305,13 +305,13 @@ mod tests {
         info.token = Token::new(0, 1_764_000_000_000_042);
         let (host, label) = ("h\u{1b}[31m".into(), Some("l\n".into()));
         info.about = Some(ClientInfo { host, pid: 7, program: "p".into(), label });
-        lock_of(name, vec![info.clone()], vec![info; waiters])
+        lock_with(name, vec![info.clone()], vec![info; waiters])
     }
 
-    fn model(all: Vec<Inspection>) -> Model {
+    fn model(locks: Vec<Inspection>) -> Model {
         let mut model = Model::new(Duration::from_secs(1));
         let round_trip = Duration::from_micros(250);
-        model.absorb(Snapshot { round_trip, all, ..Snapshot::default() });
+        model.update(Snapshot { round_trip, locks, ..Snapshot::default() });
         model
     }
 
@@ -320,13 +320,13 @@ mod tests {
         ScreenContext { store, clock, now: Duration::from_secs(1), colours: true }
     }
 
-    fn drawn(model: &mut Model, (width, height): (u16, u16), context: &ScreenContext) -> Buffer {
+    fn render(model: &mut Model, (width, height): (u16, u16), context: &ScreenContext) -> Buffer {
         let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
         draw(&mut buffer, model, context);
         buffer
     }
 
-    fn text(buffer: &Buffer) -> Vec<String> {
+    fn to_lines(buffer: &Buffer) -> Vec<String> {
         let width = usize::from(buffer.area.width);
         let lines = buffer
             .content()
@@ -336,19 +336,19 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_screen_shows_all_columns() {
-        let lines = text(&drawn(&mut model(vec![lock("order:1", 2)]), (150, 12), &context()));
+    fn wide_screen_shows_all_columns() {
+        let lines = to_lines(&render(&mut model(vec![lock("order:1", 2)]), (150, 12), &context()));
         assert_eq!(lines[0], "leasehold top  12:00:00 UTC  redis://h:1/0");
         assert_eq!(lines[1], "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · poll 0.0ms");
         assert_eq!(lines[2], "sorted by name");
-        let words =
+        let squeeze =
             |line: &str| line.split_whitespace().map(str::to_string).collect::<Vec<_>>().join(" ");
         assert_eq!(
-            words(&lines[3]),
+            squeeze(&lines[3]),
             "RESOURCE HELD BY HELD LEFT WAIT HAND-OFF/S RAN OUT CLAIM TOKEN"
         );
         assert_eq!(
-            words(&lines[4]),
+            squeeze(&lines[4]),
             r#"order:1 p pid 7 on h\u{1b}[31m "l\n" 1m 15s 20s 2 0 - abcd…1234 1764000000000042"#
         );
         assert!(
@@ -368,65 +368,65 @@ mod tests {
                     let mut model = model(locks());
                     for key in keys.chars() {
                         let code = if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) };
-                        let _ = model.press(KeyEvent::from(code));
+                        let _ = model.on_key(KeyEvent::from(code));
                     }
-                    let _ = drawn(&mut model, (width, height), &context());
-                    model.fail(Duration::ZERO, "refused\u{1b}c".into());
-                    let _ = drawn(&mut model, (width, height), &context());
+                    let _ = render(&mut model, (width, height), &context());
+                    model.on_failure(Duration::ZERO, "refused\u{1b}c".into());
+                    let _ = render(&mut model, (width, height), &context());
                 }
             }
         }
     }
 
     #[test]
-    fn nothing_that_a_stranger_wrote_is_a_control_character_on_the_screen() {
+    fn control_characters_from_store_are_escaped() {
         let mut model = model(vec![lock("a\u{202e}b", 1)]);
-        let _ = model.press(KeyEvent::from(KeyCode::Enter));
-        let buffer = drawn(&mut model, (120, 30), &context());
-        let is_odd = |c: char| c.is_control() || c == '\u{202e}';
-        assert!(!buffer.content().iter().any(|cell| cell.symbol().contains(is_odd)));
-        let all = text(&buffer).join("\n");
-        assert!(all.contains(r"a\u{202e}b") && all.contains(r"h\u{1b}[31m"), "{all}");
+        let _ = model.on_key(KeyEvent::from(KeyCode::Enter));
+        let buffer = render(&mut model, (120, 30), &context());
+        let is_control = |c: char| c.is_control() || c == '\u{202e}';
+        assert!(!buffer.content().iter().any(|cell| cell.symbol().contains(is_control)));
+        let screen = to_lines(&buffer).join("\n");
+        assert!(screen.contains(r"a\u{202e}b") && screen.contains(r"h\u{1b}[31m"), "{screen}");
     }
 
     #[test]
-    fn a_store_that_is_down_is_told_in_red_and_without_colours_in_bold() {
+    fn outage_is_red_or_bold_without_colours() {
         let mut model = model(vec![lock("a", 0)]);
-        model.fail(Duration::from_millis(500), "connection refused".into());
+        model.on_failure(Duration::from_millis(500), "connection refused".into());
         for (size, line) in [((80, 24), 2), ((80, 8), 1), ((80, 5), 0)] {
             let context = ScreenContext { now: Duration::from_secs(13), ..context() };
-            let buffer = drawn(&mut model, size, &context);
+            let buffer = render(&mut model, size, &context);
             let expected = "store down since 12s: connection refused — data is 13s old";
-            assert_eq!(text(&buffer)[line as usize], expected);
+            assert_eq!(to_lines(&buffer)[line as usize], expected);
             assert_eq!(buffer[(0, line)].fg, Color::Red);
-            let plain = drawn(&mut model, size, &ScreenContext { colours: false, ..context });
+            let plain = render(&mut model, size, &ScreenContext { colours: false, ..context });
             assert!(plain.content().iter().all(|cell| [cell.fg, cell.bg] == [Color::Reset; 2]));
             assert!(plain[(0, line)].modifier.contains(Modifier::BOLD));
         }
     }
 
     #[test]
-    fn the_inspected_lock_shows_all_who_wait() {
+    fn lock_pane_shows_all_waiters() {
         let mut model = model(vec![lock("a", 3)]);
-        let _ = model.press(KeyEvent::from(KeyCode::Enter));
-        let all = text(&drawn(&mut model, (140, 24), &context())).join("\n");
-        assert!(all.contains("a — 1 held, 3 waiting"), "{all}");
+        let _ = model.on_key(KeyEvent::from(KeyCode::Enter));
+        let screen = to_lines(&render(&mut model, (140, 24), &context())).join("\n");
+        assert!(screen.contains("a — 1 held, 3 waiting"), "{screen}");
         assert_eq!(
-            (all.matches("holds  p pid 7").count(), all.matches("waits  p pid 7").count()),
+            (screen.matches("holds  p pid 7").count(), screen.matches("waits  p pid 7").count()),
             (1, 3),
-            "{all}"
+            "{screen}"
         );
     }
 
     #[test]
-    fn a_rate_that_may_be_higher_is_marked() {
+    fn rate_is_marked_as_lower_bound() {
         let mut model = Model::new(Duration::from_secs(1));
         for at in 0..4 {
-            let mut all = vec![lock("a", 0)];
-            all[0].holders[0].claim = Some(ClaimId::new(1, at));
-            model.absorb(snapshot(at * 1000, all));
+            let mut locks = vec![lock("a", 0)];
+            locks[0].holders[0].claim = Some(ClaimId::new(1, at));
+            model.update(snapshot(at * 1000, locks));
         }
-        let lines = text(&drawn(&mut model, (120, 24), &context()));
+        let lines = to_lines(&render(&mut model, (120, 24), &context()));
         assert!(lines[1].contains(" · ≥1.0 hand-offs/s, most on a"), "{lines:?}");
         assert!(
             lines.iter().any(|line| line.starts_with("a ") && line.contains(" ≥1.0 ")),
@@ -435,26 +435,26 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_listing_shows_its_progress() {
+    fn slow_listing_shows_progress() {
         let mut model = Model::new(Duration::from_secs(1));
         model.health.progress = Some((500, 9000));
-        let lines = text(&drawn(&mut model, (80, 24), &context()));
+        let lines = to_lines(&render(&mut model, (80, 24), &context()));
         assert_eq!(lines[2], "listing the locks: 500 of 9000");
     }
 
     #[test]
-    fn keys_stand_on_the_last_line_whatever_the_size() {
+    fn key_hints_are_at_bottom_for_every_size() {
         for size in [(20, 5), (80, 24), (200, 60)] {
-            let lines = text(&drawn(&mut model(vec![lock("a", 0)]), size, &context()));
+            let lines = to_lines(&render(&mut model(vec![lock("a", 0)]), size, &context()));
             assert!(lines.iter().rev().take(4).any(|line| line.starts_with("q quit")), "{lines:?}");
         }
     }
 
     #[test]
-    fn ten_thousand_locks_cost_no_more_text_than_the_screen_shows() {
+    fn only_visible_rows_of_many_locks_are_formatted() {
         let mut model = model((0..10_000).map(|at| lock(&format!("l{at}"), 0)).collect());
-        assert_eq!(model.visible(20).0.len(), 20);
-        let lines = text(&drawn(&mut model, (100, 24), &context()));
+        assert_eq!(model.visible_rows(20).0.len(), 20);
+        let lines = to_lines(&render(&mut model, (100, 24), &context()));
         assert!(lines[1].starts_with("10000 held"), "{lines:?}");
     }
 }

@@ -1,10 +1,10 @@
 //! The dashboard: its static files, its event stream, and the force-release action.
 
-use super::access::Refusal;
+use super::access::Rejection;
 use super::listener::Peer;
 use super::samples::Sample;
 use super::state::ServerState;
-use super::views::{LockPage, Overview, StoreView, Wanted};
+use super::views::{LockPage, Overview, RowQuery, StoreView};
 use crate::checkup;
 use crate::output::stderr::print_message;
 use crate::output::stdout::to_json;
@@ -49,7 +49,7 @@ const FILES: [(&str, &str, &str); 11] = [
 ];
 
 /// The dashboard may load only its own files, and send requests only to this server.
-const GUARDS: [(HeaderName, &str); 4] = [
+const COMMON_HEADERS: [(HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
@@ -60,46 +60,46 @@ const GUARDS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-const EVENT_PAUSE: Duration = Duration::from_millis(200);
+const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
-const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-const ROWS: usize = 200;
+const DEFAULT_ROWS: usize = 200;
 
 /// How long the findings of `leasehold doctor` are cached.
-const FINDINGS_KEPT: Duration = Duration::from_secs(600);
+const FINDINGS_TTL: Duration = Duration::from_secs(600);
 
-const PERSON_MAX: usize = 100;
+const MAX_PERSON_CHARS: usize = 100;
 
-const DATA: [&str; 3] = ["/events", "/doctor", "/release"];
+const API_PATHS: [&str; 3] = ["/events", "/doctor", "/release"];
 
 /// Handles all dashboard requests. One handler for all paths keeps the binary small.
-pub async fn page(State(server): State<Arc<ServerState>>, request: Request) -> Response {
-    answer(server, request).await.unwrap_or_else(IntoResponse::into_response)
+pub async fn handle(State(server): State<Arc<ServerState>>, request: Request) -> Response {
+    route(server, request).await.unwrap_or_else(IntoResponse::into_response)
 }
 
-async fn answer(server: Arc<ServerState>, request: Request) -> Result<Response, Refusal> {
+async fn route(server: Arc<ServerState>, request: Request) -> Result<Response, Rejection> {
     // No request has a body.
     let (request, _) = request.into_parts();
     let path = request.uri.path();
-    let file = FILES.iter().find(|(own, ..)| *own == path);
-    if file.is_none() && !DATA.contains(&path) {
+    let file = FILES.iter().find(|(file_path, ..)| *file_path == path);
+    if file.is_none() && !API_PATHS.contains(&path) {
         return Err((StatusCode::NOT_FOUND, String::new()));
     }
-    let is_right = match &request.method {
+    let is_allowed = match &request.method {
         &Method::POST => path == "/release",
         method => path != "/release" && [Method::GET, Method::HEAD].contains(method),
     };
-    if !is_right {
+    if !is_allowed {
         return Err((StatusCode::METHOD_NOT_ALLOWED, String::new()));
     }
     match (path, file) {
         ("/events", _) => events(server, &request),
         ("/doctor", _) => findings(&server, &request).await,
         (_, None) => release(&server, &request).await,
-        (_, Some((_, kind, text))) => {
-            server.access.check_page(&request.headers)?;
-            Ok((GUARDS, [(header::CONTENT_TYPE, *kind)], *text).into_response())
+        (_, Some((_, mime, text))) => {
+            server.access.check_host(&request.headers)?;
+            Ok((COMMON_HEADERS, [(header::CONTENT_TYPE, *mime)], *text).into_response())
         }
     }
 }
@@ -110,132 +110,133 @@ fn peer(request: &Parts) -> &Peer {
 }
 
 enum PageView {
-    All(Wanted),
-    One(ResourceName),
+    Overview(RowQuery),
+    Lock(ResourceName),
 }
 
 /// The server-sent events for one browser tab.
 struct PageStream {
     server: Arc<ServerState>,
-    ending: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
     view: PageView,
     /// Follows the changes of one lock, as long as the stream is open.
-    following: Pin<Box<dyn Future<Output = Infallible> + Send>>,
-    sent: String,
+    follower: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+    sent_view: String,
     /// The newest sample that was sent.
     sample: Option<Sample>,
 }
 
 /// Streams an event after each poll of the store. An event has the view only if it has changed.
-fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal> {
+fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejection> {
     let peer = peer(request);
     server.access.check_data(peer, &request.headers)?;
-    let query = |key| parameter(&request.uri, key);
+    let query = |key| query_param(&request.uri, key);
     let view = match query("lock") {
         Some(name) => {
-            let resource = ResourceName::new(&name).map_err(|error| bad(error.to_string()))?;
-            if !server.watcher.shows(&name) {
-                return Err(bad("this server does not show this lock".into()));
+            let resource = ResourceName::new(&name).map_err(|err| bad_request(err.to_string()))?;
+            if !server.watcher.is_shown(&name) {
+                return Err(bad_request("this server does not show this lock".into()));
             }
-            PageView::One(resource)
+            PageView::Lock(resource)
         }
-        None => PageView::All(Wanted {
+        None => PageView::Overview(RowQuery {
             search: query("search").unwrap_or_default(),
             sort: query("sort").unwrap_or_default(),
-            rows: query("rows").and_then(|rows| rows.parse().ok()).unwrap_or(ROWS),
+            rows: query("rows").and_then(|rows| rows.parse().ok()).unwrap_or(DEFAULT_ROWS),
         }),
     };
-    peer.lift_limit();
-    let following: Pin<Box<dyn Future<Output = Infallible> + Send>> = match &view {
-        PageView::All(_) => Box::pin(pending()),
-        PageView::One(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
+    peer.disable_timeout();
+    let follower: Pin<Box<dyn Future<Output = Infallible> + Send>> = match &view {
+        PageView::Overview(_) => Box::pin(pending()),
+        PageView::Lock(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
     };
-    let ending = server.watcher.open_page();
-    let stream = PageStream { server, ending, view, following, sent: String::new(), sample: None };
+    let shutdown = server.watcher.subscribe();
+    let stream =
+        PageStream { server, shutdown, view, follower, sent_view: String::new(), sample: None };
     let events = unfold(stream, |mut stream| async move {
-        let event = stream.next().await?;
+        let event = stream.next_event().await?;
         Some((Ok::<_, Infallible>(event), stream))
     });
     // Otherwise nginx buffers small events.
     let unbuffered = (HeaderName::from_static("x-accel-buffering"), "no");
-    let kind = [(header::CONTENT_TYPE, "text/event-stream"), unbuffered];
-    Ok((GUARDS, kind, Body::from_stream(events)).into_response())
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), unbuffered];
+    Ok((COMMON_HEADERS, headers, Body::from_stream(events)).into_response())
 }
 
 impl PageStream {
     /// Waits for an update and returns it as an event. Returns `None` on shutdown.
-    async fn next(&mut self) -> Option<String> {
-        let pause = if self.sent.is_empty() { Duration::ZERO } else { EVENT_PAUSE };
-        let news = async {
-            sleep(pause).await;
-            timeout(SIGN_OF_LIFE, self.ending.changed()).await
+    async fn next_event(&mut self) -> Option<String> {
+        let delay = if self.sent_view.is_empty() { Duration::ZERO } else { MIN_EVENT_INTERVAL };
+        let updates = async {
+            sleep(delay).await;
+            timeout(KEEP_ALIVE_INTERVAL, self.shutdown.changed()).await
         };
         let changed = tokio::select! {
-            changed = news => changed,
-            never = &mut self.following => match never {},
+            changed = updates => changed,
+            never = &mut self.follower => match never {},
         };
         match changed {
             Ok(changed) => changed.ok()?,
             // An SSE comment shows the browser and any proxies that the stream is alive.
             Err(_) => return Some(":\n\n".into()),
         }
-        if *self.ending.borrow_and_update() {
+        if *self.shutdown.borrow_and_update() {
             return None;
         }
-        let (store, view) = self.read();
+        let (store, view) = self.render();
         let mut event = format!("data: {{\"store\":{store}");
-        if view != self.sent {
+        if view != self.sent_view {
             event.extend([",\"view\":", &view]);
         }
         if let Some(samples) = self.changed_samples() {
             event.extend([",\"samples\":", &samples]);
         }
-        self.sent = view;
+        self.sent_view = view;
         Some(event + "}\n\n")
     }
 
     /// Returns the data of the overview's chart, if it has changed.
     fn changed_samples(&mut self) -> Option<String> {
         let records = self.server.watcher.records();
-        let before = std::mem::replace(&mut self.sample, records.samples.last());
-        (matches!(self.view, PageView::All(_)) && before != self.sample)
-            .then(|| text(&records.samples))
+        let previous = std::mem::replace(&mut self.sample, records.samples.last());
+        (matches!(self.view, PageView::Overview(_)) && previous != self.sample)
+            .then(|| json_text(&records.samples))
     }
 
-    fn read(&self) -> (String, String) {
+    fn render(&self) -> (String, String) {
         let records = self.server.watcher.records();
-        let store = text(&StoreView::new(&records, self.server.watcher.clock.now()));
+        let store = json_text(&StoreView::new(&records, self.server.watcher.clock.now()));
         let view = match &self.view {
-            PageView::All(wanted) => text(&Overview::new(&records, wanted)),
-            PageView::One(resource) => {
-                text(&LockPage::new(&records, resource, self.server.store.url()))
+            PageView::Overview(query) => json_text(&Overview::new(&records, query)),
+            PageView::Lock(resource) => {
+                json_text(&LockPage::new(&records, resource, self.server.store.url()))
             }
         };
         (store, view)
     }
 }
 
-async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
+async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Rejection> {
     let peer = peer(request);
     server.access.check_data(peer, &request.headers)?;
-    peer.lift_limit();
-    let mut known = server.findings.lock().await;
-    let text = match &*known {
-        Some((at, text)) if at.elapsed() < FINDINGS_KEPT => text.clone(),
+    peer.disable_timeout();
+    let mut cache = server.findings.lock().await;
+    let text = match &*cache {
+        Some((at, text)) if at.elapsed() < FINDINGS_TTL => text.clone(),
         _ => {
-            let checked = server.check_store().await;
-            let text = to_json(&checked);
+            let report = server.check_store().await;
+            let text = to_json(&report);
             // Failures are not cached: the store may have recovered by the next request.
-            *known = checked.error.is_none().then(|| (Instant::now(), text.clone()));
+            *cache = report.error.is_none().then(|| (Instant::now(), text.clone()));
             text
         }
     };
-    Ok((GUARDS, [(header::CONTENT_TYPE, "application/json")], text).into_response())
+    Ok((COMMON_HEADERS, [(header::CONTENT_TYPE, "application/json")], text).into_response())
 }
 
 /// The store's name, the rules of this server, and the findings of `leasehold doctor`.
 #[derive(Debug, Serialize)]
-struct CheckedStore {
+struct DoctorReport {
     title: String,
     allows_release: bool,
     findings: Vec<Finding>,
@@ -243,52 +244,52 @@ struct CheckedStore {
 }
 
 impl ServerState {
-    async fn check_store(&self) -> CheckedStore {
+    async fn check_store(&self) -> DoctorReport {
         let store = self.store.clone();
-        let (sender, checked) = oneshot::channel();
+        let (sender, report) = oneshot::channel();
         // A blocking task of the runtime would delay shutdown.
         thread::spawn(move || sender.send(checkup::run_checks(&store, true)));
-        let (mut findings, error) = match checked.await {
+        let (mut findings, error) = match report.await {
             Ok(Ok(findings)) => (findings, None),
             Ok(Err(fault)) => (Vec::new(), Some(fault.message)),
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
         findings.retain(|finding| finding.severity > Severity::Ok);
         let (title, allows_release) = (self.store.title(), self.access.allows_release);
-        CheckedStore { title, allows_release, findings, error }
+        DoctorReport { title, allows_release, findings, error }
     }
 }
 
 /// Force-releases a lock and writes the audit log. With `now`, it can be granted again at once.
-async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
+async fn release(server: &ServerState, request: &Parts) -> Result<Response, Rejection> {
     server.access.check_release(&request.headers)?;
-    let query = |key| parameter(&request.uri, key).unwrap_or_default();
-    let (name, by, now) = (query("name"), query("by"), query("now") == "true");
-    let by = by.trim();
-    if by.is_empty() || by.chars().count() > PERSON_MAX {
-        return Err(bad(format!(
-            "enter your name for the audit log: {PERSON_MAX} characters at most"
+    let query = |key| query_param(&request.uri, key).unwrap_or_default();
+    let (name, person, now) = (query("name"), query("by"), query("now") == "true");
+    let person = person.trim();
+    if person.is_empty() || person.chars().count() > MAX_PERSON_CHARS {
+        return Err(bad_request(format!(
+            "enter your name for the audit log: {MAX_PERSON_CHARS} characters at most"
         )));
     }
-    if !server.watcher.shows(&name) {
-        return Err(bad("this server does not show this lock".into()));
+    if !server.watcher.is_shown(&name) {
+        return Err(bad_request("this server does not show this lock".into()));
     }
     // The confirmation dialog may have been open for minutes, so the holder may have changed.
-    let (shown, holders) = (query("holders"), server.holders(&name));
+    let (expected, holders) = (query("holders"), server.holders(&name));
     let mut claims = holders.iter().filter_map(|holder| holder.claim);
-    if !shown.is_empty() && !claims.any(|claim| shown.contains(&claim.to_string())) {
-        let why = "the lock has another holder now, so it was not released";
-        return Err((StatusCode::CONFLICT, why.into()));
+    if !expected.is_empty() && !claims.any(|claim| expected.contains(&claim.to_string())) {
+        let reason = "the lock has another holder now, so it was not released";
+        return Err((StatusCode::CONFLICT, reason.into()));
     }
     let names: Vec<String> = holders.iter().map(view::client_text).collect();
     let from = if names.is_empty() { String::new() } else { format!(" from {}", names.join(", ")) };
     let (status, result) = match server.watcher.monitor.revoke(&name, now).await {
         Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN_KEY_MESSAGE.into()),
         Ok(revoked) => (StatusCode::OK, revoked_text(revoked, now).into()),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
     print_message(format_args!(
-        "{} {by:?} at {} force-releases the lock {name:?}{}{from}: {result}",
+        "{} {person:?} at {} force-releases the lock {name:?}{}{from}: {result}",
         timestamp(),
         peer(request).address,
         if now { " at once" } else { "" },
@@ -299,20 +300,20 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
 impl ServerState {
     fn holders(&self, name: &str) -> Vec<ClaimInfo> {
         let records = self.watcher.records();
-        let lock = ResourceName::new(name).ok().and_then(|name| records.history.lock(&name));
+        let lock = ResourceName::new(name).ok().and_then(|name| records.tracker.lock(&name));
         lock.into_iter().flat_map(|lock| &lock.holds).map(|hold| hold.info.clone()).collect()
     }
 }
 
-fn bad(why: String) -> Refusal {
-    (StatusCode::BAD_REQUEST, why)
+fn bad_request(message: String) -> Rejection {
+    (StatusCode::BAD_REQUEST, message)
 }
 
-fn text(value: &impl Serialize) -> String {
+fn json_text(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers always serialize")
 }
 
-fn parameter(uri: &Uri, key: &str) -> Option<String> {
+fn query_param(uri: &Uri, key: &str) -> Option<String> {
     let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     let value = pairs.filter(|(name, _)| *name == key).map(|(_, value)| value).next()?;
     Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
@@ -323,12 +324,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parameter_is_any_text() {
+    fn query_param_is_percent_decoded() {
         let uri: Uri = "/events?sort=name&lock=a%26b%3D%E9%8E%96%2F..&rows=".parse().unwrap();
 
-        assert_eq!(parameter(&uri, "lock").unwrap(), "a&b=鎖/..");
-        assert_eq!(parameter(&uri, "rows").unwrap(), "");
-        assert_eq!(parameter(&uri, "search"), None);
-        assert_eq!(parameter(&"/events".parse().unwrap(), "lock"), None);
+        assert_eq!(query_param(&uri, "lock").unwrap(), "a&b=鎖/..");
+        assert_eq!(query_param(&uri, "rows").unwrap(), "");
+        assert_eq!(query_param(&uri, "search"), None);
+        assert_eq!(query_param(&"/events".parse().unwrap(), "lock"), None);
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// The name that is inspected to measure the round trip. No data is written.
-const PROBE: &str = "leasehold:top";
+const PROBE_NAME: &str = "leasehold:top";
 
 /// The round trips for a listing of any length. Reading the generation takes two more.
-const ROUND_TRIPS: u32 = 3;
+const LIST_ROUND_TRIPS: u32 = 3;
 
 /// The delay after a poll, as a multiple of the time that the store spent on it.
-const REST: u32 = 9;
+const DELAY_FACTOR: u32 = 9;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -24,22 +24,22 @@ pub type Progress = (usize, usize);
 
 /// The time of a poll, on the caller's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotTime {
+pub struct PollTime {
     /// The request was sent: the store read its data after this time.
     pub requested: Duration,
     /// The reply arrived: the store read its data before this time.
-    pub answered: Duration,
+    pub received: Duration,
 }
 
 /// The result of a successful poll.
 #[derive(Debug, Default)]
 pub struct Snapshot {
     /// The time of the poll.
-    pub when: SnapshotTime,
+    pub time: PollTime,
     /// The latency of one small request.
     pub round_trip: Duration,
     /// The locks in use.
-    pub all: Vec<Inspection>,
+    pub locks: Vec<Inspection>,
     /// The notices, each with the claim that published it.
     pub notices: Vec<(Notice, ClaimInfo)>,
     /// Changes when the store may have lost its data.
@@ -50,10 +50,10 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Returns the delay that limits polls to a tenth of the store's time, excluding the network.
-    pub fn rest(&self) -> Duration {
-        let round_trips = ROUND_TRIPS + if self.generation.is_some() { 2 } else { 0 };
-        (self.when.answered - self.when.requested).saturating_sub(self.round_trip * round_trips)
-            * REST
+    pub fn min_poll_delay(&self) -> Duration {
+        let round_trips = LIST_ROUND_TRIPS + if self.generation.is_some() { 2 } else { 0 };
+        (self.time.received - self.time.requested).saturating_sub(self.round_trip * round_trips)
+            * DELAY_FACTOR
     }
 }
 
@@ -61,28 +61,28 @@ impl Snapshot {
 ///
 /// # Errors
 /// Errors of [`Client::survey`].
-pub async fn look(
+pub async fn poll_store(
     client: &Client,
     clock: impl Fn() -> Duration,
-    progress: impl Fn(Progress),
+    on_progress: impl Fn(Progress),
 ) -> Result<Snapshot, Error> {
     loop {
-        let begun = clock();
-        client.inspect(PROBE).await?;
-        let (requested, mut survey) = (clock(), pin!(client.survey()));
+        let start = clock();
+        client.inspect(PROBE_NAME).await?;
+        let (requested, mut listing) = (clock(), pin!(client.survey()));
         let result = loop {
-            match timeout(PROGRESS_INTERVAL, &mut survey).await {
+            match timeout(PROGRESS_INTERVAL, &mut listing).await {
                 Ok(result) => break result,
-                Err(_) => progress(client.list_progress()),
+                Err(_) => on_progress(client.list_progress()),
             }
         };
-        let when = SnapshotTime { requested, answered: clock() };
+        let time = PollTime { requested, received: clock() };
         // A long listing may time out on a healthy store, so the next probe decides.
-        let is_slow = when.answered - requested > SLOW_LISTING_DELAY;
+        let is_slow = time.received - requested > SLOW_LISTING_DELAY;
         if !result.as_ref().is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable) {
-            let Survey { locks: all, notices, generation, usage, .. } = result?;
-            let round_trip = requested - begun;
-            return Ok(Snapshot { when, round_trip, all, notices, generation, usage });
+            let Survey { locks, notices, generation, usage, .. } = result?;
+            let round_trip = requested - start;
+            return Ok(Snapshot { time, round_trip, locks, notices, generation, usage });
         }
     }
 }
@@ -92,14 +92,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_list_is_asked_for_less_often_and_a_long_way_is_no_reason() {
-        let rest = |took, round_trip| {
-            let [answered, round_trip] = [took, round_trip].map(Duration::from_millis);
-            let when = SnapshotTime { requested: Duration::ZERO, answered };
-            Snapshot { when, round_trip, ..Snapshot::default() }.rest()
+    fn poll_delay_grows_with_listing_time_not_latency() {
+        let delay = |elapsed, round_trip| {
+            let [received, round_trip] = [elapsed, round_trip].map(Duration::from_millis);
+            let time = PollTime { requested: Duration::ZERO, received };
+            Snapshot { time, round_trip, ..Snapshot::default() }.min_poll_delay()
         };
-        assert_eq!(rest(203, 1), Duration::from_millis(1800));
-        assert_eq!(rest(600, 200), Duration::ZERO);
-        assert_eq!(rest(500, 200), Duration::ZERO);
+        assert_eq!(delay(203, 1), Duration::from_millis(1800));
+        assert_eq!(delay(600, 200), Duration::ZERO);
+        assert_eq!(delay(500, 200), Duration::ZERO);
     }
 }

@@ -1,0 +1,340 @@
+//! The incidents of the last hours, by kind and lock, each with its start and its end.
+
+use super::history::MAX_AGE;
+use super::order::sorted_by;
+use crate::output::view::millis;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Further incidents of a kind are only counted.
+const MAX_PER_KIND: usize = 200;
+
+/// An incident that recurs within this time counts as the same one.
+pub const MAX_GAP: Duration = Duration::from_secs(600);
+
+/// Similar incidents form one group if they are less than this far apart.
+const MAX_GROUP_GAP: Duration = Duration::from_secs(60);
+
+const MAX_LISTED: usize = 20;
+
+/// A kind of incident, the most severe first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IncidentKind {
+    /// The store is unreachable.
+    StoreDown,
+    /// Processes wait for each other's locks.
+    Deadlock,
+    /// A hold ended without a release.
+    Lost,
+    /// A holder crashed, was killed or hung.
+    Crashed,
+    /// An operator force-released a lock.
+    Revoked,
+    /// A holder has stopped renewing its lease.
+    NotRenewing,
+    /// The lock has waiters but no holder.
+    SlowHandOver,
+    /// A hold lasts far longer than usual.
+    HeldLong,
+    /// The queue is long.
+    ManyWait,
+    /// A hold ended during a store failure, and may have been lost.
+    Unknown,
+}
+
+impl IncidentKind {
+    /// Returns true if version 0.1 can read this kind from a history file.
+    pub fn is_in_v0_1(self) -> bool {
+        use IncidentKind::*;
+        matches!(self, StoreDown | Lost | SlowHandOver | HeldLong | ManyWait)
+    }
+
+    /// Returns true for the ending of a hold, which has no duration.
+    pub fn is_instant(self) -> bool {
+        use IncidentKind::*;
+        matches!(self, Lost | Crashed | Revoked | Unknown)
+    }
+}
+
+/// An incident as one poll shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observation {
+    /// Its kind.
+    pub kind: IncidentKind,
+    /// The lock; empty for the store.
+    pub name: String,
+    /// When it began.
+    pub since: Duration,
+    /// The message for the dashboard.
+    pub text: String,
+}
+
+/// An incident, ongoing or ended. Times are Unix milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incident {
+    /// Its kind.
+    pub kind: IncidentKind,
+    /// The lock; empty for the store.
+    pub name: String,
+    /// When it first began.
+    pub from: u64,
+    /// When it was last seen.
+    pub to: u64,
+    /// How often it occurred.
+    pub times: u32,
+    /// True if the last poll showed it.
+    pub is_now: bool,
+    /// The message of its latest occurrence.
+    pub text: String,
+    /// The number of similar incidents that were evicted and are counted here.
+    #[serde(default)]
+    pub more: u32,
+}
+
+/// Similar incidents at about the same time, which the dashboard shows as one event.
+#[derive(Debug, Serialize)]
+pub struct IncidentGroup<'t> {
+    /// When the earliest began.
+    from: u64,
+    /// The number of ended holds, or of affected locks.
+    count: u32,
+    /// The latest incidents, at most [`MAX_LISTED`].
+    troubles: Vec<&'t Incident>,
+    #[serde(skip)]
+    earliest_end: u64,
+}
+
+/// The incidents of the last hours.
+#[derive(Debug, Default)]
+pub struct Incidents {
+    entries: BTreeMap<(IncidentKind, String), Incident>,
+}
+
+impl Incidents {
+    /// Restores the incidents of a history file.
+    pub fn from_saved(saved: Vec<Incident>) -> Incidents {
+        let mut incidents = Incidents::default();
+        for item in saved {
+            let key = map_key(item.kind, &item.name, item.from);
+            incidents.entries.insert(key, Incident { is_now: false, ..item });
+        }
+        incidents
+    }
+
+    /// Records all incidents that a poll shows. Those that it does not show have ended.
+    pub fn update(&mut self, now: Duration, observed: Vec<Observation>) {
+        observed.into_iter().for_each(|it| self.record(now, it));
+        let (at, oldest) = (millis(now), millis(now.saturating_sub(MAX_AGE)));
+        self.entries.retain(|_, entry| {
+            let has_ended = entry.is_now && entry.to != at;
+            entry.is_now &= !has_ended;
+            if has_ended && entry.kind == IncidentKind::StoreDown {
+                entry.to = at;
+            }
+            entry.to >= oldest
+        });
+        self.evict_excess();
+    }
+
+    /// Records one observation.
+    pub fn record(&mut self, now: Duration, observation: Observation) {
+        let Observation { kind, name, since, text } = observation;
+        let (at, from) = (millis(if kind.is_instant() { since } else { now }), millis(since));
+        let entry = self.entries.entry(map_key(kind, &name, from)).or_insert_with(|| Incident {
+            kind,
+            name,
+            from,
+            to: at,
+            times: 0,
+            is_now: false,
+            text: String::new(),
+            more: 0,
+        });
+        if !entry.is_now && at.saturating_sub(entry.to) > millis(MAX_GAP) {
+            (entry.from, entry.times, entry.more) = (from, 0, 0);
+        }
+        entry.times += u32::from(!entry.is_now);
+        (entry.to, entry.text, entry.is_now) = (at, text, !kind.is_instant());
+        if entry.is_now {
+            // `evict_excess` counts the locks that are still affected again.
+            entry.more = 0;
+        }
+    }
+
+    /// Returns all incidents: the ongoing ones first, then the latest first.
+    pub fn sorted(&self) -> Vec<&Incident> {
+        sorted_by(self.entries.values().collect(), |item: &&Incident| {
+            let ended = if item.is_now { u64::MAX } else { item.to };
+            ([u64::MAX - ended, item.kind as u64], &item.name)
+        })
+    }
+
+    /// Returns the start and the end of each past outage, the latest first.
+    pub fn outages(&self) -> impl Iterator<Item = [u64; 2]> {
+        let outages = self.entries.range(..(IncidentKind::Deadlock, String::new())).rev();
+        outages.filter(|(_, item)| !item.is_now).map(|(_, item)| [item.from, item.to])
+    }
+
+    /// Keeps [`MAX_PER_KIND`] of each kind. The last one kept counts evicted ones of similar age.
+    fn evict_excess(&mut self) {
+        if self.entries.len() <= MAX_PER_KIND {
+            return;
+        }
+        let mut kinds: BTreeMap<IncidentKind, (usize, &Incident, u32)> = BTreeMap::new();
+        let mut excess = Vec::new();
+        for item in self.sorted() {
+            let (kept, last, omitted) = kinds.entry(item.kind).or_insert((0, item, 0));
+            if *kept < MAX_PER_KIND {
+                (*kept, *last) = (*kept + 1, item);
+                continue;
+            }
+            excess.push(map_key(item.kind, &item.name, item.from));
+            if item.is_now == last.is_now && item.to + millis(MAX_GROUP_GAP) > last.to {
+                *omitted += item.count();
+            }
+        }
+        let counts: Vec<_> = kinds
+            .into_values()
+            .map(|(_, last, omitted)| (map_key(last.kind, &last.name, last.from), omitted))
+            .collect();
+        for (key, omitted) in counts {
+            self.entries.entry(key).and_modify(|last| last.more += omitted);
+        }
+        excess.iter().for_each(|key| drop(self.entries.remove(key)));
+    }
+}
+
+/// Each outage is a separate incident, so that it has its own start and duration.
+fn map_key(kind: IncidentKind, name: &str, from: u64) -> (IncidentKind, String) {
+    (kind, if kind == IncidentKind::StoreDown { from.to_string() } else { name.into() })
+}
+
+impl Incident {
+    /// Returns why a hold ended: the part of the message before the holder.
+    fn cause(&self) -> Option<&str> {
+        self.text.split_once(';').filter(|_| self.kind.is_instant()).map(|(cause, _)| cause)
+    }
+
+    fn count(&self) -> u32 {
+        self.more + if self.kind.is_instant() { self.times } else { 1 }
+    }
+}
+
+/// Groups incidents, which must be in the order of [`Incidents::sorted`].
+pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
+    let mut groups: Vec<IncidentGroup> = Vec::new();
+    for &item in incidents {
+        let is_similar = |group: &&mut IncidentGroup| {
+            let first = group.troubles[0];
+            (first.kind, first.is_now, first.cause()) == (item.kind, item.is_now, item.cause())
+                && item.kind != IncidentKind::StoreDown
+                && item.to + millis(MAX_GROUP_GAP) > group.earliest_end
+        };
+        match groups.iter_mut().rev().find(is_similar) {
+            Some(group) => {
+                group.count += item.count();
+                (group.from, group.earliest_end) = (group.from.min(item.from), item.to);
+                group.troubles.extend((group.troubles.len() < MAX_LISTED).then_some(item));
+            }
+            None => groups.push(IncidentGroup {
+                from: item.from,
+                count: item.count(),
+                troubles: vec![item],
+                earliest_end: item.to,
+            }),
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn observed(kind: IncidentKind, name: &str, since: u64) -> Observation {
+        let (name, since) = (name.to_owned(), Duration::from_secs(since));
+        Observation { kind, name, since, text: format!("since {since:?}") }
+    }
+
+    fn secs(at: u64) -> Duration {
+        Duration::from_secs(at)
+    }
+
+    #[test]
+    fn incident_lasts_until_poll_no_longer_shows_it() {
+        let mut incidents = Incidents::default();
+        for at in [100, 101, 102] {
+            incidents.update(secs(at), vec![observed(IncidentKind::ManyWait, "a", 90)]);
+        }
+        let summary = |incidents: &Incidents| {
+            let all = incidents.sorted();
+            all.iter().map(|item| (item.from, item.to, item.times, item.is_now)).collect::<Vec<_>>()
+        };
+        assert_eq!(summary(&incidents), [(90_000, 102_000, 1, true)]);
+
+        incidents.update(secs(103), Vec::new());
+        assert_eq!(summary(&incidents), [(90_000, 102_000, 1, false)]);
+        incidents.update(secs(200), vec![observed(IncidentKind::ManyWait, "a", 199)]);
+        assert_eq!(summary(&incidents), [(90_000, 200_000, 2, true)]);
+        incidents.update(secs(201), Vec::new());
+        incidents.update(secs(2000), vec![observed(IncidentKind::ManyWait, "a", 1999)]);
+        assert_eq!(summary(&incidents), [(1_999_000, 2_000_000, 1, true)]);
+    }
+
+    #[test]
+    fn each_loss_counts_and_ongoing_incidents_sort_first() {
+        let mut incidents = Incidents::default();
+        for at in [100, 101] {
+            incidents.record(secs(at), observed(IncidentKind::Lost, "a", at));
+        }
+        incidents.update(secs(101), vec![observed(IncidentKind::HeldLong, "b", 1)]);
+
+        let all = incidents.sorted();
+        assert_eq!((all[0].kind, all[0].is_now), (IncidentKind::HeldLong, true));
+        assert_eq!((all[1].kind, all[1].times, all[1].is_now), (IncidentKind::Lost, 2, false));
+    }
+
+    #[test]
+    fn similar_incidents_are_grouped_and_evict_no_others() {
+        let mut incidents = Incidents::default();
+        incidents.record(secs(90), observed(IncidentKind::StoreDown, "", 80));
+        let many = |kind| (0..3000).map(move |at| observed(kind, &format!("order:{at}"), 100));
+        incidents.update(secs(100), many(IncidentKind::Lost).collect());
+        for at in [101, 102] {
+            incidents.update(secs(at), many(IncidentKind::ManyWait).collect());
+        }
+
+        let groups = group_similar(&incidents.sorted());
+
+        let found: Vec<_> = groups.iter().map(|it| (it.troubles[0].kind, it.count)).collect();
+        use IncidentKind::*;
+        assert_eq!(found, [(ManyWait, 3000), (StoreDown, 1), (Lost, 3000)]);
+    }
+
+    #[test]
+    fn each_outage_has_its_own_start_and_end() {
+        let mut incidents = Incidents::default();
+        for start in [100, 130] {
+            incidents.record(secs(start + 2), observed(IncidentKind::StoreDown, "", start));
+            incidents.update(secs(start + 11), Vec::new());
+        }
+
+        let found: Vec<_> = incidents.sorted().iter().map(|item| (item.from, item.to)).collect();
+        assert_eq!(found, [(130_000, 141_000), (100_000, 111_000)]);
+    }
+
+    #[test]
+    fn incidents_are_bounded_in_number_and_age() {
+        let mut incidents = Incidents::default();
+        for at in 4000..5000 {
+            let lost = observed(IncidentKind::Lost, &format!("order:{at}"), at);
+            incidents.record(secs(at), lost);
+            incidents.update(secs(at), Vec::new());
+        }
+        assert!(incidents.entries.len() <= MAX_PER_KIND, "{}", incidents.entries.len());
+        incidents.update(secs(5000) + MAX_AGE, Vec::new());
+        assert_eq!(incidents.entries.len(), 0);
+    }
+}
