@@ -1,7 +1,7 @@
 //! Negative controls: deliberate bugs that the checkers must catch. Most wrap the real engine.
 
 use crate::executor::now;
-use crate::promise::Promise;
+use crate::guarantee::Guarantee;
 use leasehold::engine::{
     Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reply,
     Request,
@@ -59,42 +59,44 @@ pub enum Control {
 
 impl Control {
     /// The guarantees that this bug violates.
-    pub fn breaks(self) -> &'static [Promise] {
+    pub fn violates(self) -> &'static [Guarantee] {
         match self {
-            Control::DeadlineFromReply | Control::ReleaseWithoutOwnerCheck => &[Promise::Exclusion],
-            Control::FakedRenewal => &[Promise::Exclusion, Promise::DataLossIsNoticed],
-            Control::ForgottenRenewal => &[Promise::HolderKeepsLock],
-            Control::OverlongLease => &[Promise::LockIsFreeInTime],
-            Control::WrappingTokens => &[Promise::TokensRise],
-            Control::BusyPolling => &[Promise::Cost],
-            Control::NoQueue => &[Promise::ArrivalOrder],
-            Control::HiddenWaiters => &[Promise::BoundedOvertaking],
-            Control::IgnoredMinHold => &[Promise::MinHold],
-            Control::IgnoredLockDelay => &[Promise::LockDelay],
-            Control::IgnoredMaxHold => &[Promise::MaxHold],
-            Control::IgnoredRevocation => &[Promise::Revocation],
-            Control::IgnoredResize => &[Promise::LoweredLimit, Promise::RaisedLimit],
-            Control::IgnoredDurability => &[Promise::Durability],
-            Control::RevivedLease => &[Promise::ExpiryIsFinal],
-            Control::ShortLease => &[Promise::HolderSurvivesOutage],
-            Control::EarlyExpiry => &[Promise::StoreKeepsLease],
-            Control::UncancelledWork => &[Promise::WorkIsCancelled],
+            Control::DeadlineFromReply | Control::ReleaseWithoutOwnerCheck => {
+                &[Guarantee::Exclusion]
+            }
+            Control::FakedRenewal => &[Guarantee::Exclusion, Guarantee::DataLossIsNoticed],
+            Control::ForgottenRenewal => &[Guarantee::HolderKeepsLock],
+            Control::OverlongLease => &[Guarantee::LockIsFreeInTime],
+            Control::WrappingTokens => &[Guarantee::TokensRise],
+            Control::BusyPolling => &[Guarantee::Cost],
+            Control::NoQueue => &[Guarantee::ArrivalOrder],
+            Control::HiddenWaiters => &[Guarantee::BoundedOvertaking],
+            Control::IgnoredMinHold => &[Guarantee::MinHold],
+            Control::IgnoredLockDelay => &[Guarantee::LockDelay],
+            Control::IgnoredMaxHold => &[Guarantee::MaxHold],
+            Control::IgnoredRevocation => &[Guarantee::Revocation],
+            Control::IgnoredResize => &[Guarantee::LoweredLimit, Guarantee::RaisedLimit],
+            Control::IgnoredDurability => &[Guarantee::Durability],
+            Control::RevivedLease => &[Guarantee::ExpiryIsFinal],
+            Control::ShortLease => &[Guarantee::HolderSurvivesOutage],
+            Control::EarlyExpiry => &[Guarantee::StoreKeepsLease],
+            Control::UncancelledWork => &[Guarantee::WorkIsCancelled],
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct Notes {
+struct BugState {
     /// The send time and TTL of each claim's last request.
-    sent: BTreeMap<ClaimId, (Duration, Duration)>,
-    blocker: Option<ClaimId>,
+    last_requests: BTreeMap<ClaimId, (Duration, Duration)>,
+    last_blocker: Option<ClaimId>,
 }
 
 #[derive(Debug)]
 struct BuggyEngine {
     bug: Control,
     engine: Arc<dyn Engine>,
-    notes: Arc<Mutex<Notes>>,
+    state: Arc<Mutex<BugState>>,
 }
 
 /// Opens the engine for `url`, wrapped so that it has the bug.
@@ -103,23 +105,23 @@ pub(crate) async fn open(
     url: &str,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let notes = Arc::<Mutex<Notes>>::default();
-    let (outer, seen) = (context.events.clone(), Arc::clone(&notes));
+    let state = Arc::<Mutex<BugState>>::default();
+    let (sender, shared_state) = (context.events.clone(), Arc::clone(&state));
     let events = EventSender::new(move |mut event| {
-        let next = falsify(bug, &mut lock(&seen), &mut event);
-        outer.send(event);
-        next.into_iter().for_each(|event| outer.send(event));
+        let follow_up = corrupt_reply(bug, &mut lock(&shared_state), &mut event);
+        sender.send(event);
+        follow_up.into_iter().for_each(|event| sender.send(event));
     });
     let engine = leasehold::simulation::open(url, Context { events, ..context }).await?;
-    Ok(Arc::new(BuggyEngine { bug, engine, notes }))
+    Ok(Arc::new(BuggyEngine { bug, engine, state }))
 }
 
-fn lock(notes: &Mutex<Notes>) -> MutexGuard<'_, Notes> {
-    notes.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<BugState>) -> MutexGuard<'_, BugState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Applies the bug to a reply. Returns an extra event to send after it.
-fn falsify(bug: Control, notes: &mut Notes, event: &mut Event) -> Option<Event> {
+fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Option<Event> {
     let Event::Reply { claim, reply, .. } = event else { return None };
     match (bug, &mut *reply) {
         (Control::HiddenWaiters, Reply::Renew(Ok(RenewReply::Renewed(renewed)))) => {
@@ -133,19 +135,19 @@ fn falsify(bug: Control, notes: &mut Notes, event: &mut Event) -> Option<Event> 
     let (bound, token) = match reply {
         Reply::Claim(Ok(ClaimReply::Granted(grant))) => (&mut grant.bound, Some(&mut grant.token)),
         Reply::Renew(Ok(RenewReply::Renewed(renewed))) => (&mut renewed.bound, None),
-        Reply::Claim(Ok(ClaimReply::Queued(blocker))) => {
-            notes.blocker = blocker.by;
+        Reply::Claim(Ok(ClaimReply::Queued(blocker_info))) => {
+            state.last_blocker = blocker_info.by;
             return (bug == Control::BusyPolling).then_some(Event::AskAgain(*claim));
         }
         _ => return None,
     };
-    let (sent, ttl) = *notes.sent.get(claim)?;
+    let (sent, ttl) = *state.last_requests.get(claim)?;
     match (bug, bound, token) {
-        (Control::DeadlineFromReply, LeaseSpan::FromSend(span), _) => *span += now() - sent,
-        (Control::OverlongLease | Control::EarlyExpiry, LeaseSpan::FromSend(span), _) => {
-            *span = ttl
+        (Control::DeadlineFromReply, LeaseSpan::FromSend(lease), _) => *lease += now() - sent,
+        (Control::OverlongLease | Control::EarlyExpiry, LeaseSpan::FromSend(lease), _) => {
+            *lease = ttl
         }
-        (Control::ShortLease, LeaseSpan::FromSend(span), _) => *span /= 5,
+        (Control::ShortLease, LeaseSpan::FromSend(lease), _) => *lease /= 5,
         (Control::WrappingTokens, _, Some(token)) => {
             *token = Token::new(0, token.counter() % 61 + 1)?
         }
@@ -161,7 +163,7 @@ impl Engine for BuggyEngine {
 
     fn send(&self, mut request: Request) -> Option<Reply> {
         let ttl = request.terms.ttl;
-        lock(&self.notes).sent.insert(request.claim, (now(), ttl));
+        lock(&self.state).last_requests.insert(request.claim, (now(), ttl));
         match (self.bug, request.operation) {
             (Control::ForgottenRenewal, Operation::Renew { .. }) => return None,
             (Control::FakedRenewal, Operation::Renew { .. }) => {
@@ -172,8 +174,8 @@ impl Engine for BuggyEngine {
             (Control::EarlyExpiry, _) => request.terms.ttl = ttl * 9 / 10,
             (Control::IgnoredLockDelay, _) => request.terms.lock_delay = Duration::ZERO,
             (Control::IgnoredDurability, _) => request.durability = Durability::Server,
-            (Control::NoQueue, Operation::Claim(ask)) => {
-                request.operation = Operation::Claim(ClaimOptions { wait: false, ..ask });
+            (Control::NoQueue, Operation::Claim(options)) => {
+                request.operation = Operation::Claim(ClaimOptions { wait: false, ..options });
             }
             (Control::IgnoredMinHold, Operation::Release(ReleaseMode::Own { .. })) => {
                 request.operation = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
@@ -182,8 +184,8 @@ impl Engine for BuggyEngine {
                 return Some(Reply::Release(Ok(ReleaseReply::Released)));
             }
             (Control::ReleaseWithoutOwnerCheck, Operation::Release(_)) => {
-                let blocker = lock(&self.notes).blocker;
-                if let Some(claim) = blocker {
+                let last_blocker = lock(&self.state).last_blocker;
+                if let Some(claim) = last_blocker {
                     let operation = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
                     self.engine.send(Request { claim, operation, ..request.clone() });
                 }

@@ -20,20 +20,20 @@ pub struct CrowdFigures {
 
 impl CrowdFigures {
     /// Computes the statistics of a finished run.
-    pub fn of(history: &History) -> CrowdFigures {
+    pub fn from_history(history: &History) -> CrowdFigures {
         let attempts = history.attempts.iter();
-        let hold = |it: &crate::Attempt| Some((it.began?, it.granted()?, it.released?));
-        let mut holds: Vec<_> = attempts.clone().filter_map(hold).collect();
+        let hold_times = |it: &crate::Attempt| Some((it.started?, it.granted()?, it.released?));
+        let mut holds: Vec<_> = attempts.clone().filter_map(hold_times).collect();
         holds.sort_by_key(|(_, granted, _)| *granted);
         let hand_offs = holds.windows(2).map(|pair| pair[1].1.saturating_sub(pair[0].2));
-        let waited: Duration = holds.iter().map(|(began, granted, _)| *granted - *began).sum();
+        let total_wait: Duration = holds.iter().map(|(start, granted, _)| *granted - *start).sum();
         let requests: u64 = history.requests.iter().sum();
         CrowdFigures {
             granted: holds.len(),
-            lost: attempts.filter(|attempt| attempt.lost.is_some()).count(),
+            lost: attempts.filter(|attempt| attempt.loss.is_some()).count(),
             conflicts: history.writes.conflicts as f64 / history.writes.total as f64,
             longest_hand_off: hand_offs.max().unwrap_or_default(),
-            requests_per_waiter_second: requests as f64 / waited.as_secs_f64(),
+            requests_per_waiter_second: requests as f64 / total_wait.as_secs_f64(),
         }
     }
 }

@@ -16,9 +16,9 @@ use std::time::Duration;
 use tokio::io::DuplexStream;
 
 /// The stores' wall clock at the start of a scene, since the Unix epoch.
-pub(crate) const EPOCH: Duration = Duration::from_millis(1_800_000_000_377);
+pub(crate) const START_TIME: Duration = Duration::from_millis(1_800_000_000_377);
 
-const MOST_POLLS_AT_ONCE: u32 = 1_000_000;
+const MAX_POLLS_PER_INSTANT: u32 = 1_000_000;
 
 /// The clocks of a client's host.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -32,14 +32,14 @@ pub struct HostClock {
 }
 
 impl HostClock {
-    fn at(self, now: Duration) -> Instant {
-        let passed = now.as_nanos() * (1_000_000 + self.drift_ppm) as u128 / 1_000_000;
-        Instant::from_nanos(passed as u64) + self.uptime
+    fn reading_at(self, now: Duration) -> Instant {
+        let elapsed = now.as_nanos() * (1_000_000 + self.drift_ppm) as u128 / 1_000_000;
+        Instant::from_nanos(elapsed as u64) + self.uptime
     }
 
     /// Converts a duration on this clock to true time, rounding up.
-    fn true_span(self, span: Duration) -> Duration {
-        let nanos = span.as_nanos() * 1_000_000 / (1_000_000 + self.drift_ppm) as u128 + 2;
+    fn true_duration(self, duration: Duration) -> Duration {
+        let nanos = duration.as_nanos() * 1_000_000 / (1_000_000 + self.drift_ppm) as u128 + 2;
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }
@@ -49,7 +49,7 @@ type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 struct Process {
     clock: HostClock,
     /// The process runs no task before this time. [`Duration::MAX`] once it has crashed.
-    resumes: Duration,
+    resumes_at: Duration,
 }
 
 struct Task {
@@ -67,7 +67,7 @@ struct Executor {
     random: Random,
     last_id: u64,
     processes: Vec<Process>,
-    running: Option<usize>,
+    running_process: Option<usize>,
     running_thread: u64,
     tasks: BTreeMap<u64, Task>,
     timers: BTreeMap<(Duration, u64), Waker>,
@@ -85,18 +85,18 @@ impl Executor {
     }
 
     fn clock(&self) -> HostClock {
-        self.running.map(|process| self.processes[process].clock).unwrap_or_default()
+        self.running_process.map(|process| self.processes[process].clock).unwrap_or_default()
     }
 
     /// Returns `None` if the task's process is paused or has crashed.
-    fn begin(&mut self, id: u64) -> Option<(LocalFuture, Waker)> {
+    fn take_task(&mut self, id: u64) -> Option<(LocalFuture, Waker)> {
         let task = self.tasks.get_mut(&id)?;
-        let resumes = task.process.map_or(Duration::ZERO, |it| self.processes[it].resumes);
-        if self.now < resumes {
-            self.timers.insert((resumes, id), task.waker.clone());
+        let resumes_at = task.process.map_or(Duration::ZERO, |it| self.processes[it].resumes_at);
+        if self.now < resumes_at {
+            self.timers.insert((resumes_at, id), task.waker.clone());
             return None;
         }
-        (self.running, self.running_thread) = (task.process, task.thread);
+        (self.running_process, self.running_thread) = (task.process, task.thread);
         Some((task.future.take()?, task.waker.clone()))
     }
 }
@@ -111,11 +111,11 @@ pub(crate) struct Transport {
 
 /// Starts a run with one process for each clock.
 pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>, network: Transport) {
-    let processes = clocks.map(|clock| Process { clock, resumes: Duration::ZERO }).collect();
+    let processes = clocks.map(|clock| Process { clock, resumes_at: Duration::ZERO }).collect();
     let (random, network) = (Random(seed), Some(network));
     EXECUTOR.set(Executor { random, processes, network, ..Executor::default() });
     READY.take();
-    leasehold::simulation::install(Some(&VirtualWorld));
+    leasehold::simulation::install(Some(&VirtualRuntime));
 }
 
 /// Runs tasks until `is_done` returns true or the time reaches `limit`.
@@ -127,8 +127,8 @@ pub(crate) fn run(limit: Duration, is_done: impl Fn() -> bool) {
     while !is_done() {
         let mut ready = READY.take();
         if ready.is_empty() {
-            let due = EXECUTOR.with_borrow_mut(|executor| executor.timers.pop_first());
-            let Some(((at, _), waker)) = due.filter(|((at, _), _)| *at <= limit) else { return };
+            let timer = EXECUTOR.with_borrow_mut(|executor| executor.timers.pop_first());
+            let Some(((at, _), waker)) = timer.filter(|((at, _), _)| *at <= limit) else { return };
             polls = if at > now() { 0 } else { polls };
             EXECUTOR.with_borrow_mut(|executor| executor.now = at.max(executor.now));
             waker.wake();
@@ -140,16 +140,16 @@ pub(crate) fn run(limit: Duration, is_done: impl Fn() -> bool) {
         let first = with_random(Random::next) as usize % ready.len();
         ready.rotate_left(first);
         polls += 1;
-        assert!(polls < MOST_POLLS_AT_ONCE, "a task is in a busy loop");
+        assert!(polls < MAX_POLLS_PER_INSTANT, "a task is in a busy loop");
         ready.into_iter().for_each(poll);
     }
 }
 
 fn poll(id: u64) {
-    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|it| it.begin(id)) else { return };
+    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|it| it.take_task(id)) else { return };
     let is_done = future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
     // Dropped outside of the borrow: a destructor may spawn tasks or cancel timers.
-    let _ended = EXECUTOR.with_borrow_mut(|executor| {
+    let _finished = EXECUTOR.with_borrow_mut(|executor| {
         match executor.tasks.get_mut(&id).filter(|_| !is_done) {
             Some(task) => return task.future.replace(future),
             None => executor.tasks.remove(&id),
@@ -174,12 +174,12 @@ pub(crate) fn now() -> Duration {
 
 /// Reads the monotonic clock of a process.
 pub(crate) fn clock_of(process: usize) -> Instant {
-    EXECUTOR.with_borrow(|executor| executor.processes[process].clock.at(executor.now))
+    EXECUTOR.with_borrow(|executor| executor.processes[process].clock.reading_at(executor.now))
 }
 
-pub(crate) fn true_time(process: usize, instant: Instant) -> Duration {
+pub(crate) fn to_true_time(process: usize, instant: Instant) -> Duration {
     let clock = EXECUTOR.with_borrow(|executor| executor.processes[process].clock);
-    clock.true_span(instant.since(clock.at(Duration::ZERO)))
+    clock.true_duration(instant.since(clock.reading_at(Duration::ZERO)))
 }
 
 pub(crate) fn new_id() -> u64 {
@@ -193,13 +193,13 @@ pub(crate) fn with_random<T>(draw: impl FnOnce(&mut Random) -> T) -> T {
 /// Suspends a process. [`Duration::MAX`] simulates a crash.
 pub(crate) fn suspend(process: usize, until: Duration) {
     EXECUTOR.with_borrow_mut(|executor| {
-        let resumes = &mut executor.processes[process].resumes;
-        *resumes = until.max(*resumes);
+        let resumes_at = &mut executor.processes[process].resumes_at;
+        *resumes_at = until.max(*resumes_at);
     });
 }
 
-pub(crate) fn resumes(process: usize) -> Duration {
-    EXECUTOR.with_borrow(|executor| executor.processes[process].resumes)
+pub(crate) fn resumes_at(process: usize) -> Duration {
+    EXECUTOR.with_borrow(|executor| executor.processes[process].resumes_at)
 }
 
 /// Runs a task in a client's process, or outside of all clients.
@@ -228,8 +228,8 @@ pub(crate) fn sleep_until(at: Duration) -> Sleep {
     Sleep((at, new_id()))
 }
 
-pub(crate) fn sleep(span: Duration) -> Sleep {
-    sleep_until(now().saturating_add(span))
+pub(crate) fn sleep(duration: Duration) -> Sleep {
+    sleep_until(now().saturating_add(duration))
 }
 
 /// A timer: its deadline in true time, and its id.
@@ -255,24 +255,24 @@ impl Drop for Sleep {
     }
 }
 
-struct VirtualWorld;
+struct VirtualRuntime;
 
-impl Simulator for VirtualWorld {
+impl Simulator for VirtualRuntime {
     fn now(&self) -> Instant {
-        EXECUTOR.with_borrow(|executor| executor.clock().at(executor.now))
+        EXECUTOR.with_borrow(|executor| executor.clock().reading_at(executor.now))
     }
 
     fn wall_micros(&self) -> u64 {
         let offset = EXECUTOR.with_borrow(Executor::clock).wall_offset_s * 1_000_000;
-        ((EPOCH + now()).as_micros() as u64).saturating_add_signed(offset)
+        ((START_TIME + now()).as_micros() as u64).saturating_add_signed(offset)
     }
 
     fn random(&self) -> u64 {
         with_random(Random::next)
     }
 
-    fn sleep(&self, span: Duration) -> Boxed<()> {
-        Box::pin(sleep(EXECUTOR.with_borrow(Executor::clock).true_span(span)))
+    fn sleep(&self, duration: Duration) -> Boxed<()> {
+        Box::pin(sleep(EXECUTOR.with_borrow(Executor::clock).true_duration(duration)))
     }
 
     fn new_id(&self) -> u64 {
@@ -284,7 +284,7 @@ impl Simulator for VirtualWorld {
     }
 
     fn spawn(&self, thread: u64, task: Boxed<()>) {
-        spawn_on(EXECUTOR.with_borrow(|executor| executor.running), thread, task);
+        spawn_on(EXECUTOR.with_borrow(|executor| executor.running_process), thread, task);
     }
 
     fn stop(&self, thread: u64) {
@@ -307,6 +307,6 @@ impl Simulator for VirtualWorld {
 }
 
 fn client_and_network() -> (usize, Transport) {
-    let both = EXECUTOR.with_borrow(|executor| executor.running.zip(executor.network));
-    both.expect("only the clients of a run use the network")
+    let pair = EXECUTOR.with_borrow(|executor| executor.running_process.zip(executor.network));
+    pair.expect("only the clients of a run use the network")
 }

@@ -27,22 +27,22 @@ pub fn generate(seed: u64, size: Size) -> Scene {
     };
     let round_trip = random.pick(&[200, 1_000, 5_000, 20_000, 60_000, 120_000, 250_000, 600_000]);
     let mut scene = Scene::new(store, Duration::from_micros(round_trip));
-    (scene.seed, scene.handshake) = (seed, random.between(0, 3) as u32);
+    (scene.seed, scene.handshake_rtts) = (seed, random.between(0, 3) as u32);
     scene.commit_latency = scene.round_trip / 10 * (seed % 3) as u32;
     scene.permits = random.between(2, 4) as u32;
     let workload = Workload::new(random, &scene);
-    let most = if size == Size::Small { 6 } else { random.pick(&[20, 50, 200]) };
-    for _ in 0..random.between(if size == Size::Small { 2 } else { 10 }, most) {
-        let host = workload.host(random);
+    let max_clients = if size == Size::Small { 6 } else { random.pick(&[20, 50, 200]) };
+    for _ in 0..random.between(if size == Size::Small { 2 } else { 10 }, max_clients) {
+        let host = workload.random_host(random);
         let jobs = match size {
             Size::Small if random.percent(25) => workload.periodic_jobs(random),
-            Size::Small => (0..random.between(1, 3)).map(|_| workload.job(random)).collect(),
-            Size::Crowd => vec![workload.job_in_crowd(random)],
+            Size::Small => (0..random.between(1, 3)).map(|_| workload.random_job(random)).collect(),
+            Size::Crowd => vec![workload.crowd_job(random)],
         };
-        scene.add(host, jobs);
+        scene.add_host(host, jobs);
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2, 4]) {
-        scene.faults.push(fault(random, &scene, workload.options.ttl));
+        scene.faults.push(random_fault(random, &scene, workload.options.ttl));
     }
     scene
 }
@@ -50,7 +50,7 @@ pub fn generate(seed: u64, size: Size) -> Scene {
 /// The settings that all clients of a scene share.
 struct Workload {
     kinds: Vec<LockKind>,
-    names: u64,
+    lock_count: u64,
     options: LockOptions,
     one_shot_percent: u64,
     gateway_offset_s: i64,
@@ -71,14 +71,14 @@ impl Workload {
         let has_gateway = scene.store.is_http() && random.percent(25);
         Workload {
             kinds: kinds.to_vec(),
-            names: random.pick(&[1, 1, 1, 2]),
-            options: options(random),
+            lock_count: random.pick(&[1, 1, 1, 2]),
+            options: random_options(random),
             one_shot_percent: random.pick(&[0, 50, 100]),
             gateway_offset_s: if has_gateway { random.pick(&[-45, 5, 45, 600]) } else { 0 },
         }
     }
 
-    fn host(&self, random: &mut Random) -> Host {
+    fn random_host(&self, random: &mut Random) -> Host {
         let clock = HostClock {
             uptime: SECOND + random.up_to(SECOND * 1_000_000),
             // Any two clocks stay within the 1 % that the guarantees assume.
@@ -89,13 +89,13 @@ impl Workload {
         Host { clock, is_one_shot: random.percent(self.one_shot_percent), gateway_offset_s }
     }
 
-    fn job(&self, random: &mut Random) -> Job {
-        let options = if random.percent(10) { options(random) } else { self.options };
+    fn random_job(&self, random: &mut Random) -> Job {
+        let options = if random.percent(10) { random_options(random) } else { self.options };
         let (ttl, kind) = (self.options.ttl, random.pick(&self.kinds));
-        let longest = random.pick(&[SECOND / 100, ttl / 10, ttl / 2, ttl * 3 / 2]);
+        let max_work = random.pick(&[SECOND / 100, ttl / 10, ttl / 2, ttl * 3 / 2]);
         let timeout = random.up_to(ttl);
         Job {
-            name: random.between(1, self.names) as usize - 1,
+            lock: random.between(1, self.lock_count) as usize - 1,
             timeout: random.pick(&[None, None, None, Some(Duration::ZERO), Some(timeout)]),
             end: match random.between(0, 9) {
                 0 | 1 => JobEnd::Crash,
@@ -103,29 +103,29 @@ impl Workload {
                 _ => JobEnd::Release,
             },
             options,
-            ..Job::new(kind, random.up_to(ttl), random.up_to(longest))
+            ..Job::new(kind, random.up_to(ttl), random.up_to(max_work))
         }
     }
 
     /// Short jobs at regular intervals, as from cron.
     fn periodic_jobs(&self, random: &mut Random) -> Vec<Job> {
-        let (first, ttl) = (self.job(random), self.options.ttl);
+        let (first, ttl) = (self.random_job(random), self.options.ttl);
         let period = ttl / random.pick(&[2, 4, 8]);
         let timeout = Some(random.pick(&[Duration::ZERO, Duration::ZERO, period / 4]));
-        let job = |number| Job {
-            at: first.at + period * number,
+        let nth_job = |number| Job {
+            start: first.start + period * number,
             kind: random.pick(&self.kinds),
             work: SECOND / 100,
             end: JobEnd::Release,
             timeout,
             ..first
         };
-        (0..16).map(job).collect()
+        (0..16).map(nth_job).collect()
     }
 
     /// Most jobs of a crowd are short, so that its queue drains in minutes.
-    fn job_in_crowd(&self, random: &mut Random) -> Job {
-        let job = self.job(random);
+    fn crowd_job(&self, random: &mut Random) -> Job {
+        let job = self.random_job(random);
         if random.percent(5) {
             return job;
         }
@@ -134,17 +134,17 @@ impl Workload {
     }
 }
 
-fn options(random: &mut Random) -> LockOptions {
+fn random_options(random: &mut Random) -> LockOptions {
     if random.percent(55) {
         return LockOptions::default();
     }
     let ttl = SECOND * random.pick(&[1, 4, 10, 30, 60]);
-    let mut sometimes = |span| if random.percent(25) { span } else { Duration::ZERO };
-    let (min_hold, lock_delay) = (sometimes(ttl / 2), sometimes(ttl / 3));
+    let mut maybe = |duration| if random.percent(25) { duration } else { Duration::ZERO };
+    let (min_hold, lock_delay) = (maybe(ttl / 2), maybe(ttl / 3));
     LockOptions { ttl, min_hold, lock_delay, renews: random.percent(85), ..LockOptions::default() }
 }
 
-fn fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
+fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
     use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
     let mut kind = random.pick(&[
         Crash,
@@ -157,13 +157,13 @@ fn fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
         FaultKind::Throttle,
         FaultKind::Unavailable,
     ]);
-    let mut longest = ttl * 2;
+    let mut max_length = ttl * 2;
     if scene.store == StoreKind::Fallback && random.percent(60) {
-        (kind, longest) = (FaultKind::Unreachable, SECOND * 120);
+        (kind, max_length) = (FaultKind::Unreachable, SECOND * 120);
     }
     let host = random.between(1, scene.hosts.len() as u64) as usize - 1;
     let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);
     let from = random.up_to(ttl * 2);
-    let until = if kind == Crash { from } else { from + random.up_to(longest) };
+    let until = if kind == Crash { from } else { from + random.up_to(max_length) };
     Fault { kind, host, server: 0, from, until }
 }

@@ -1,7 +1,7 @@
 //! The record of a run, for the checkers and the timeline.
 
 use crate::executor::now;
-use crate::promise::Violation;
+use crate::guarantee::Violation;
 use crate::scene::{Fault, Intervention, Job, OperatorAction, Scene};
 use crate::writes::Writes;
 use leasehold::{ClaimId, LostWhy, Token};
@@ -44,15 +44,15 @@ pub struct Attempt {
     /// The job.
     pub job: Job,
     /// When the job, already connected, started to acquire the lock.
-    pub began: Option<Duration>,
+    pub started: Option<Duration>,
     /// When the acquire returned, and its outcome.
-    pub answer: Option<(Duration, AcquireAnswer)>,
+    pub outcome: Option<(Duration, AcquireOutcome)>,
     /// How many requests the job's host sent during the acquire.
     pub requests: u64,
     /// When and why the job lost the lock.
-    pub lost: Option<(Duration, LostWhy)>,
+    pub loss: Option<(Duration, LostWhy)>,
     /// When another client renewed the detached hold, and whether the store still had it.
-    pub renewal: Option<(Range<Duration>, bool)>,
+    pub detached_renewal: Option<(Range<Duration>, bool)>,
     /// When the job stopped using the lock.
     pub released: Option<Duration>,
     /// When the job finished.
@@ -63,7 +63,7 @@ pub struct Attempt {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HoldRecord {
     pub(crate) job: usize,
-    pub(crate) name: usize,
+    pub(crate) lock: usize,
     pub(crate) claim: ClaimId,
     pub(crate) token: Token,
     /// The earliest time at which its client can have requested the claim.
@@ -79,21 +79,21 @@ pub(crate) struct HoldRecord {
 pub(crate) struct DataLoss {
     pub(crate) cause: Fault,
     /// Lasts until a single primary serves all clients again.
-    pub(crate) span: Range<Duration>,
+    pub(crate) period: Range<Duration>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct InterventionRecord {
     pub(crate) intervention: Intervention,
     /// From the call to its result. Ends at [`Duration::MAX`] while the call is pending.
-    pub(crate) span: Range<Duration>,
+    pub(crate) period: Range<Duration>,
     /// True if it revoked all holds, or resized a semaphore that was in use.
     pub(crate) has_succeeded: bool,
 }
 
 /// The result of an acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AcquireAnswer {
+pub enum AcquireOutcome {
     /// The job holds the lock.
     Granted,
     /// Other claims held the lock until the timeout.
@@ -127,34 +127,36 @@ impl History {
 
     /// The earliest time at which a client can have requested the claim that a job was just
     /// granted. Tasks that overlap in a local queue inherit each other's claims.
-    pub(crate) fn requested(
+    pub(crate) fn earliest_request(
         &self,
         scene: &Scene,
         job: usize,
-        name: usize,
+        lock: usize,
         claim: ClaimId,
     ) -> Duration {
-        let own = &self.attempts[job];
-        let shares = |it: &Attempt| it.job.uses(name) && scene.share_a_claim(&it.job, &own.job);
-        let overlapping = |since: &Duration| {
-            let tasks = self.attempts.iter().filter(|it| shares(it));
+        let current = &self.attempts[job];
+        let is_sharer =
+            |it: &Attempt| it.job.uses(lock) && scene.share_a_claim(&it.job, &current.job);
+        let earlier_start = |since: &Duration| {
+            let tasks = self.attempts.iter().filter(|it| is_sharer(it));
             let active = tasks.filter(|it| it.finished.is_none_or(|at| *since <= at));
-            active.filter_map(|it| it.began).filter(|began| began < since).min()
+            active.filter_map(|it| it.started).filter(|start| start < since).min()
         };
-        let began = std::iter::successors(own.began, overlapping).last().unwrap_or_default();
+        let start =
+            std::iter::successors(current.started, earlier_start).last().unwrap_or_default();
         // A local queue has one claim at a time.
-        let is_previous = |it: &&HoldRecord| {
-            it.name == name && it.claim != claim && shares(&self.attempts[it.job])
+        let is_previous = |hold: &&HoldRecord| {
+            hold.lock == lock && hold.claim != claim && is_sharer(&self.attempts[hold.job])
         };
-        self.holds.iter().rfind(is_previous).map_or(began, |it| it.granted.max(began))
+        self.holds.iter().rfind(is_previous).map_or(start, |it| it.granted.max(start))
     }
 
     /// The highest limit that a semaphore may have had up to `at`.
     pub(crate) fn max_permits(&self, scene: &Scene, at: Duration) -> u32 {
-        let sent = self.interventions.iter().filter(|it| it.span.start <= at);
-        sent.fold(scene.permits, |most, it| match it.intervention.action {
-            OperatorAction::Resize(permits) => most.max(permits),
-            OperatorAction::Revoke => most,
+        let records = self.interventions.iter().filter(|it| it.period.start <= at);
+        records.fold(scene.permits, |max, record| match record.intervention.action {
+            OperatorAction::Resize(permits) => max.max(permits),
+            OperatorAction::Revoke => max,
         })
     }
 }
@@ -162,24 +164,24 @@ impl History {
 impl Attempt {
     /// When the job acquired the lock.
     pub fn granted(&self) -> Option<Duration> {
-        self.answer.as_ref().filter(|(_, it)| *it == AcquireAnswer::Granted).map(|(at, _)| *at)
+        self.outcome.as_ref().filter(|(_, it)| *it == AcquireOutcome::Granted).map(|(at, _)| *at)
     }
 }
 
 /// Starts an empty history. With `is_traced`, each request is logged as an event.
 pub(crate) fn start(scene: &Scene, is_traced: bool) {
-    let attempt = |job: &Job| Attempt {
+    let new_attempt = |job: &Job| Attempt {
         job: *job,
-        began: None,
-        answer: None,
+        started: None,
+        outcome: None,
         requests: 0,
-        lost: None,
-        renewal: None,
+        loss: None,
+        detached_renewal: None,
         released: None,
         finished: None,
     };
     HISTORY.set(History {
-        attempts: scene.jobs.iter().map(attempt).collect(),
+        attempts: scene.jobs.iter().map(new_attempt).collect(),
         requests: vec![0; scene.hosts.len()],
         crashes: vec![None; scene.hosts.len()],
         unfinished: scene.jobs.len(),
@@ -192,8 +194,8 @@ pub(crate) fn finish() -> History {
     History { end: now(), ..HISTORY.take() }
 }
 
-pub(crate) fn with<T>(act: impl FnOnce(&mut History) -> T) -> T {
-    HISTORY.with_borrow_mut(act)
+pub(crate) fn with<T>(f: impl FnOnce(&mut History) -> T) -> T {
+    HISTORY.with_borrow_mut(f)
 }
 
 pub(crate) fn log(host: usize, text: impl Into<String>) {
@@ -217,6 +219,6 @@ pub(crate) fn trace(host: usize, describe: impl FnOnce() -> String) {
     }
 }
 
-pub(crate) fn lose_data(cause: Fault, span: Range<Duration>) {
-    with(|history| history.data_losses.push(DataLoss { cause, span }));
+pub(crate) fn record_data_loss(cause: Fault, period: Range<Duration>) {
+    with(|history| history.data_losses.push(DataLoss { cause, period }));
 }

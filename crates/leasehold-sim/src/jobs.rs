@@ -3,9 +3,10 @@
 use crate::check::safety;
 use crate::controls::{self, Control};
 use crate::executor::{self, now, sleep, sleep_until};
-use crate::history::{self, AcquireAnswer, Attempt, InterventionRecord, log};
+use crate::history::{self, AcquireOutcome, Attempt, InterventionRecord, log};
 use crate::scene::{
-    Fault, FaultKind, Intervention, Job, JobEnd, LockKind, NAMES, OperatorAction, Scene, lock_name,
+    Fault, FaultKind, Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Scene,
+    lock_name,
 };
 use crate::{redis, stores};
 use futures_util::future::{Either, join_all, select};
@@ -50,35 +51,35 @@ async fn inject(fault: Fault) {
 }
 
 async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
-    let Intervention { host, at, name, action } = intervention;
+    let Intervention { host, at, lock, action } = intervention;
     sleep_until(at).await;
     let client = connect(&scene, host).await;
     let record =
-        InterventionRecord { intervention, span: now()..Duration::MAX, has_succeeded: false };
+        InterventionRecord { intervention, period: now()..Duration::MAX, has_succeeded: false };
     let index = history::with(|history| {
         history.interventions.push(record);
         history.interventions.len() - 1
     });
-    let name = NAMES[name];
+    let name = LOCK_NAMES[lock];
     let result = match action {
         OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
-        OperatorAction::Resize(to) => client.resize(name, to).await.map(|it| it.is_some()),
+        OperatorAction::Resize(limit) => client.resize(name, limit).await.map(|it| it.is_some()),
     };
     log(host, format!("{action:?} {name}: {:?}", result.as_ref().map_err(Error::kind)));
     history::with(|history| {
         let record = &mut history.interventions[index];
-        (record.span.end, record.has_succeeded) = (now(), result.unwrap_or(false));
+        (record.period.end, record.has_succeeded) = (now(), result.unwrap_or(false));
     });
     client.shutdown().await;
 }
 
 async fn connect(scene: &Scene, host: usize) -> Client {
-    let (url, mut pause) = (stores::url(scene.store), Duration::from_secs(2));
+    let (url, mut backoff) = (stores::url(scene.store), Duration::from_secs(2));
     loop {
         let builder = Client::builder().program("job".to_owned()).pid(host as u32);
         let connected = match scene.control {
             _ if scene.store.has_fallback() => {
-                builder.fallback(stores::DATABASE).connect(url).await
+                builder.fallback(stores::DATABASE_URL).connect(url).await
             }
             Some(bug) => builder.connect_with(|it| controls::open(bug, url, it)).await,
             None => builder.connect(url).await,
@@ -87,21 +88,21 @@ async fn connect(scene: &Scene, host: usize) -> Client {
             Ok(client) => return client,
             Err(error) => log(host, format!("cannot connect: {error}")),
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(30));
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(Duration::from_secs(30));
     }
 }
 
 fn crash(host: usize) {
-    if executor::resumes(host) == Duration::MAX {
+    if executor::resumes_at(host) == Duration::MAX {
         return;
     }
     executor::suspend(host, Duration::MAX);
     log(host, "CRASHES");
     history::with(|history| {
         history.crashes[host] = Some(now());
-        let is_cut_short = |it: &&Attempt| it.job.host == host && it.finished.is_none();
-        history.unfinished -= history.attempts.iter().filter(is_cut_short).count();
+        let is_interrupted = |it: &&Attempt| it.job.host == host && it.finished.is_none();
+        history.unfinished -= history.attempts.iter().filter(is_interrupted).count();
     });
 }
 
@@ -113,20 +114,20 @@ struct JobTask {
 
 impl JobTask {
     async fn run(self, clients: Rc<[OnceCell<Client>]>) {
-        sleep_until(self.job.at).await;
+        sleep_until(self.job.start).await;
         if self.scene.hosts[self.job.host].is_one_shot {
             let client = connect(&self.scene, self.job.host).await;
-            self.work(&client).await;
+            self.run_with_client(&client).await;
             client.shutdown().await;
         } else {
             let client = clients[self.job.host].get_or_init(|| connect(&self.scene, self.job.host));
-            self.work(client.await).await;
+            self.run_with_client(client.await).await;
         }
-        self.note(|attempt| attempt.finished = Some(now()));
+        self.record(|attempt| attempt.finished = Some(now()));
         history::with(|history| history.unfinished -= 1);
     }
 
-    fn note(&self, change: impl FnOnce(&mut Attempt)) {
+    fn record(&self, change: impl FnOnce(&mut Attempt)) {
         history::with(|history| change(&mut history.attempts[self.index]));
     }
 
@@ -134,47 +135,47 @@ impl JobTask {
         log(self.job.host, format!("#{} {text}", self.index));
     }
 
-    async fn work(&self, client: &Client) {
-        let guards = self.attempt(client).await;
+    async fn run_with_client(&self, client: &Client) {
+        let guards = self.acquire_and_record(client).await;
         let Some(first) = guards.first() else { return };
-        self.work_under(&guards).await;
+        self.do_half_of_work(&guards).await;
         if self.job.kind == LockKind::Downgrade {
-            safety::downgrade(self.index);
+            safety::on_downgrade(self.index);
             let result = first.downgrade().await;
             self.log(format_args!("downgrades: {}", if result.is_ok() { "ok" } else { "failed" }));
         }
-        self.work_under(&guards).await;
+        self.do_half_of_work(&guards).await;
         if self.job.end == JobEnd::Crash {
             crash(self.job.host);
             return pending().await;
         }
-        safety::release(self.index);
-        self.note(|attempt| attempt.released = Some(now()));
+        safety::on_release(self.index);
+        self.record(|attempt| attempt.released = Some(now()));
         self.log("releases");
         for guard in guards {
-            let ended = match self.job.end {
-                JobEnd::Detach(pause) => self.detach(guard, pause).await,
+            let result = match self.job.end {
+                JobEnd::Detach(delay) => self.detach(guard, delay).await,
                 JobEnd::Release => guard.release().await.map(drop),
                 JobEnd::Drop | JobEnd::Crash => Ok(()),
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 self.log(format_args!("release failed: {error}"));
             }
         }
     }
 
     /// Stops early if a lock is lost.
-    async fn work_under(&self, guards: &[Guard]) {
-        let began = now();
-        let follow = async |guard: &Guard| {
+    async fn do_half_of_work(&self, guards: &[Guard]) {
+        let started = now();
+        let watch_lease = async |guard: &Guard| {
             loop {
                 let changed = guard.changed();
                 safety::check_lease(self.index, &self.scene, guard);
                 changed.await;
             }
         };
-        let leases = pin!(join_all(guards.iter().map(follow)));
-        let work = async { drop(select(leases, sleep(self.job.work / 2)).await) };
+        let watchers = pin!(join_all(guards.iter().map(watch_lease)));
+        let work = async { drop(select(watchers, sleep(self.job.work / 2)).await) };
         let result = match guards {
             _ if self.scene.control == Some(Control::UncancelledWork) => {
                 work.await;
@@ -183,59 +184,61 @@ impl JobTask {
             [first, second] => first.run(second.run(work)).await.flatten(),
             _ => guards[0].run(work).await,
         };
-        safety::work_ended(self.index, began, result.is_ok());
+        safety::on_work_end(self.index, started, result.is_ok());
     }
 
     /// Detaches a hold. After `delay`, another client renews and releases it.
-    async fn detach(&self, guard: Guard, pause: Duration) -> Result<(), Error> {
+    async fn detach(&self, guard: Guard, delay: Duration) -> Result<(), Error> {
         let detached = guard.detach().await?;
         self.log("has detached");
-        self.note(|attempt| attempt.released = None);
-        safety::detach(self.index, detached.deadline);
-        sleep(pause).await;
+        self.record(|attempt| attempt.released = None);
+        safety::on_detach(self.index, detached.deadline);
+        sleep(delay).await;
         let client = connect(&self.scene, self.job.host).await;
-        let (claimed, began) = (client.claimed(&detached.resource, detached.claim)?, now());
-        if let Ok(deadline) = claimed.renew(self.job.options.ttl).await {
+        let (hold, started) = (client.claimed(&detached.resource, detached.claim)?, now());
+        if let Ok(deadline) = hold.renew(self.job.options.ttl).await {
             self.log(format_args!("renews by its claim: {}", deadline.is_some()));
-            self.note(|attempt| attempt.renewal = Some((began..now(), deadline.is_some())));
+            self.record(|attempt| {
+                attempt.detached_renewal = Some((started..now(), deadline.is_some()))
+            });
         }
-        safety::release(self.index);
-        self.note(|attempt| attempt.released = Some(now()));
-        let released = claimed.release().await;
+        safety::on_release(self.index);
+        self.record(|attempt| attempt.released = Some(now()));
+        let released = hold.release().await;
         client.shutdown().await;
         released.map(drop)
     }
 
     /// Returns no guards if the lock was not granted.
-    async fn attempt(&self, client: &Client) -> Vec<Guard> {
-        let Job { host, kind, name, timeout, .. } = self.job;
+    async fn acquire_and_record(&self, client: &Client) -> Vec<Guard> {
+        let Job { host, kind, lock, timeout, .. } = self.job;
         let requests = || history::with(|history| history.requests[host]);
         let before = requests();
-        self.note(|attempt| attempt.began = Some(now()));
+        self.record(|attempt| attempt.started = Some(now()));
         let limit = timeout.map(|it| format!(" within {it:.1?}")).unwrap_or_default();
-        self.log(format_args!("wants {kind:?} {}{limit}", lock_name(name)));
-        let (guards, answer) = match self.acquire_or_cancel(client).await {
-            Some(Ok(guards)) if guards.is_empty() => (guards, AcquireAnswer::Busy),
-            Some(Ok(guards)) => (guards, AcquireAnswer::Granted),
-            Some(Err(error)) => (Vec::new(), AcquireAnswer::Failed(error.to_string())),
-            None => (Vec::new(), AcquireAnswer::Cancelled),
+        self.log(format_args!("wants {kind:?} {}{limit}", lock_name(lock)));
+        let (guards, outcome) = match self.acquire_or_cancel(client).await {
+            Some(Ok(guards)) if guards.is_empty() => (guards, AcquireOutcome::Busy),
+            Some(Ok(guards)) => (guards, AcquireOutcome::Granted),
+            Some(Err(error)) => (Vec::new(), AcquireOutcome::Failed(error.to_string())),
+            None => (Vec::new(), AcquireOutcome::Cancelled),
         };
         match guards.first() {
             Some(guard) => {
                 self.log(format_args!("HOLDS, token …{}", guard.token().as_i64() % 1_000_000))
             }
-            None => self.log(format_args!("{answer:?}")),
+            None => self.log(format_args!("{outcome:?}")),
         }
         let sent = requests() - before;
-        self.note(|attempt| (attempt.answer, attempt.requests) = (Some((now(), answer)), sent));
+        self.record(|attempt| (attempt.outcome, attempt.requests) = (Some((now(), outcome)), sent));
         for guard in &guards {
             let index = self.index;
-            safety::grant(index, &self.scene, guard);
+            safety::on_grant(index, &self.scene, guard);
             let name = guard.resource().clone();
-            guard.on_lost(move |why| {
-                log(host, format!("#{index} LOSES {name}: {why:?}"));
+            guard.on_lost(move |reason| {
+                log(host, format!("#{index} LOSES {name}: {reason:?}"));
                 history::with(|history| {
-                    history.attempts[index].lost.get_or_insert((now(), why));
+                    history.attempts[index].loss.get_or_insert((now(), reason));
                 });
             });
         }
@@ -257,14 +260,14 @@ impl JobTask {
         client: &Client,
         timeout: Option<Duration>,
     ) -> Result<Vec<Guard>, Error> {
-        let name = &*lock_name(self.job.name);
+        let name = &*lock_name(self.job.lock);
         let lock = match self.job.kind {
             LockKind::Leader if timeout.is_none() => {
                 let election = client.election(name)?.with(|lock| self.configure(lock));
                 return Ok(vec![election.campaign().await?]);
             }
             LockKind::Set => {
-                let set = client.lock_all(NAMES)?.with(|lock| self.configure(lock));
+                let set = client.lock_all(LOCK_NAMES)?.with(|lock| self.configure(lock));
                 let held = match timeout {
                     None => Some(set.acquire().await?),
                     Some(Duration::ZERO) => set.try_acquire().await?,

@@ -8,10 +8,10 @@ mod controls;
 mod crowd;
 mod executor;
 mod generate;
+mod guarantee;
 mod history;
 mod jobs;
 mod network;
-mod promise;
 mod random;
 mod redis;
 mod scene;
@@ -25,8 +25,8 @@ pub use controls::Control;
 pub use crowd::CrowdFigures;
 pub use executor::HostClock;
 pub use generate::{Size, generate};
-pub use history::{AcquireAnswer, Attempt, History, HostEvent};
-pub use promise::{Promise, Violation};
+pub use guarantee::{Guarantee, Violation};
+pub use history::{AcquireOutcome, Attempt, History, HostEvent};
 pub use redis::RedisModel;
 pub use scene::{
     Fault, FaultKind, Host, Intervention, Job, JobEnd, LockKind, LockOptions, OperatorAction,
@@ -46,19 +46,19 @@ use std::time::Duration;
 
 /// Simulates a scene and checks the guarantees.
 pub fn run(scene: &Scene) -> History {
-    play(scene, false)
+    simulate(scene, false)
 }
 
 /// Like [`run`], but also records each request as an event in the history.
 pub fn run_traced(scene: &Scene) -> History {
-    play(scene, true)
+    simulate(scene, true)
 }
 
-fn play(scene: &Scene, is_traced: bool) -> History {
+fn simulate(scene: &Scene, is_traced: bool) -> History {
     let transport = executor::Transport { send: network::send, connect: redis::connect };
     executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock), transport);
     history::start(scene, is_traced);
-    let panic = catch_unwind(|| {
+    let result = catch_unwind(|| {
         let scene = Rc::new(scene.clone());
         network::start(Rc::clone(&scene));
         redis::start(&scene);
@@ -71,11 +71,11 @@ fn play(scene: &Scene, is_traced: bool) -> History {
     executor::finish();
     redis::finish();
     history.writes = network::finish();
-    match panic {
-        Ok(()) => history.violations.extend(check::finished_run(scene, &history)),
+    match result {
+        Ok(()) => history.violations.extend(check::find_violations(scene, &history)),
         Err(_) => {
             let (at, details) = (history.end, "see the panic message".to_owned());
-            history.violations.push(Violation { promise: Promise::NoPanic, at, details });
+            history.violations.push(Violation { guarantee: Guarantee::NoPanic, at, details });
         }
     }
     history.violations.sort_by_key(|violation| violation.at);
@@ -86,7 +86,7 @@ fn play(scene: &Scene, is_traced: bool) -> History {
 fn time_limit(scene: &Scene) -> Duration {
     if !check::is_fast_enough(scene) {
         // The jobs may never finish.
-        let ends = scene.jobs.iter().map(|job| job.at + job.options.ttl * 4);
+        let ends = scene.jobs.iter().map(|job| job.start + job.options.ttl * 4);
         return ends.max().unwrap_or_default();
     }
     let jobs = scene.jobs.iter().map(|job| job.work + job.options.min_hold + job.options.ttl * 4);
@@ -111,14 +111,15 @@ impl Campaign {
     /// Runs the seeds in parallel. Returns the failing seeds in order, with their first violations.
     pub fn search(self, seeds: Range<u64>) -> Vec<(u64, Violation)> {
         let next = AtomicU64::new(seeds.start);
-        let work = || {
-            let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-            let first = |seed| Some((seed, run(&self.scene(seed)).violations.into_iter().next()?));
-            own.take_while(|seed| *seed < seeds.end).filter_map(first).collect::<Vec<_>>()
+        let worker = || {
+            let next_seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let failure =
+                |seed| Some((seed, run(&self.scene(seed)).violations.into_iter().next()?));
+            next_seeds.take_while(|seed| *seed < seeds.end).filter_map(failure).collect::<Vec<_>>()
         };
         let threads = thread::available_parallelism().map_or(1, usize::from);
         let mut failures: Vec<_> = thread::scope(|scope| {
-            let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+            let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
             workers.into_iter().flat_map(|it| it.join().expect("`run` catches panics")).collect()
         });
         failures.sort_by_key(|(seed, _)| *seed);
@@ -127,13 +128,13 @@ impl Campaign {
 
     /// Describes a failure: its seed, the command that replays it, and the shrunk scene's timeline.
     pub fn report(self, seed: u64, violation: &Violation) -> String {
-        let scene = shrink(self.scene(seed), violation.promise);
+        let scene = shrink(self.scene(seed), violation.guarantee);
         let crowds = if self.size == Size::Crowd { " --crowds" } else { "" };
         let control = self.control.and_then(|control| control.to_possible_value());
         let control = control.map(|it| format!(" --control {}", it.get_name())).unwrap_or_default();
         format!(
             "seed {seed} breaks {:?}: {}\nreplay: cargo xtask sim --seed {seed}{crowds}{control}\n\n{}",
-            violation.promise,
+            violation.guarantee,
             violation.details,
             Timeline(&scene, &run(&scene))
         )

@@ -57,14 +57,14 @@ fn main() -> ExitCode {
     let size = if args.crowds { Size::Crowd } else { Size::Small };
     let campaign = Campaign { size, control: args.control };
     let passed = match (&args.scene, args.seed) {
-        (Some(scene), seed) => crowd(scene, seed.unwrap_or(0), args.trace),
+        (Some(scene), seed) => run_crowd(scene, seed.unwrap_or(0), args.trace),
         (None, Some(seed)) => replay(campaign, seed, &args),
         (None, None) => search(campaign, &args),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
+fn run_crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
     let FixedScene::Crowd { store, round_trip_ms, waiters, work_ms } = *scene;
     let [round_trip, work] = [round_trip_ms, work_ms].map(Duration::from_millis);
     let scene = Scene { seed, ..Scene::crowd(store, round_trip, waiters, work) };
@@ -73,7 +73,7 @@ fn crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
         println!("{}", Timeline(&scene, &history));
     }
     history.violations.iter().take(5).for_each(|violation| println!("{violation:?}"));
-    println!("{:.3?} in {:.0?}", CrowdFigures::of(&history), history.end);
+    println!("{:.3?} in {:.0?}", CrowdFigures::from_history(&history), history.end);
     history.violations.is_empty()
 }
 
@@ -81,7 +81,7 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
     let mut scene = campaign.scene(seed);
     let violation = run(&scene).violations.into_iter().next();
     if let Some(violation) = violation.as_ref().filter(|_| !args.no_shrink) {
-        scene = shrink(scene, violation.promise);
+        scene = shrink(scene, violation.guarantee);
     }
     let history = if args.trace { run_traced(&scene) } else { run(&scene) };
     let requests: u64 = history.requests.iter().sum();
@@ -93,16 +93,16 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
 fn search(campaign: Campaign, args: &Args) -> bool {
     let started = Instant::now();
     let failures = campaign.search(args.from..args.from.saturating_add(args.seeds));
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     for (seed, violation) in &failures {
         let scene = campaign.scene(*seed);
         let (store, round_trip) = (scene.store, scene.round_trip);
         println!(
             "seed {seed}: {store:?} at {round_trip:?}: {:?}: {}",
-            violation.promise, violation.details
+            violation.guarantee, violation.details
         );
     }
-    println!("{} scenes in {took:.1?}, {} failed", args.seeds, failures.len());
+    println!("{} scenes in {elapsed:.1?}, {} failed", args.seeds, failures.len());
     if let Some((seed, violation)) = failures.first() {
         println!("\n{}", campaign.report(*seed, violation));
     }

@@ -14,8 +14,8 @@ impl Random {
     }
 
     /// Both bounds are inclusive.
-    pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.next() % (most - least + 1)
+    pub(crate) fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.next() % (max - min + 1)
     }
 
     /// Returns true with a probability of `percent` %.
@@ -27,7 +27,7 @@ impl Random {
         choices[(self.next() % choices.len() as u64) as usize]
     }
 
-    pub(crate) fn up_to(&mut self, most: Duration) -> Duration {
-        Duration::from_micros(self.between(0, most.as_micros() as u64))
+    pub(crate) fn up_to(&mut self, max: Duration) -> Duration {
+        Duration::from_micros(self.between(0, max.as_micros() as u64))
     }
 }

@@ -16,7 +16,7 @@ pub struct Scene {
     /// The extra time that a database takes to commit. Batches skip rows that are being committed.
     pub commit_latency: Duration,
     /// How many round trips a new connection costs.
-    pub handshake: u32,
+    pub handshake_rtts: u32,
     /// How many permits the semaphores have.
     pub permits: u32,
     /// The clients' hosts.
@@ -77,9 +77,9 @@ pub struct Job {
     /// The index of the job's host.
     pub host: usize,
     /// When the job starts.
-    pub at: Duration,
+    pub start: Duration,
     /// The index of the lock.
-    pub name: usize,
+    pub lock: usize,
     /// The kind of lock.
     pub kind: LockKind,
     /// The acquire timeout: zero for a non-blocking acquire, `None` to wait indefinitely.
@@ -151,7 +151,7 @@ pub struct Intervention {
     /// When the client connects.
     pub at: Duration,
     /// The index of the lock.
-    pub name: usize,
+    pub lock: usize,
     /// The request.
     pub action: OperatorAction,
 }
@@ -224,28 +224,28 @@ pub enum FaultKind {
 }
 
 /// The names of the first locks, which a lock set acquires.
-pub(crate) const NAMES: [&str; 2] = ["a", "b"];
+pub(crate) const LOCK_NAMES: [&str; 2] = ["a", "b"];
 
 pub(crate) fn lock_name(index: usize) -> String {
-    NAMES.get(index).map_or_else(|| index.to_string(), |name| (*name).to_owned())
+    LOCK_NAMES.get(index).map_or_else(|| index.to_string(), |name| (*name).to_owned())
 }
 
 pub(crate) fn lock_index(name: &str) -> usize {
-    NAMES.iter().position(|known| *known == name).or(name.parse().ok()).expect("a job's lock")
+    LOCK_NAMES.iter().position(|known| *known == name).or(name.parse().ok()).expect("a job's lock")
 }
 
 impl Scene {
     /// Creates a scene without clients.
     pub fn new(store: StoreKind, round_trip: Duration) -> Scene {
         let (hosts, jobs, faults) = (Vec::new(), Vec::new(), Vec::new());
-        let (seed, handshake, permits, control) = (0, 2, 2, None);
+        let (seed, handshake_rtts, permits, control) = (0, 2, 2, None);
         let interventions = Vec::new();
         Scene {
             seed,
             store,
             round_trip,
             commit_latency: Duration::ZERO,
-            handshake,
+            handshake_rtts,
             permits,
             hosts,
             jobs,
@@ -256,13 +256,13 @@ impl Scene {
     }
 
     /// Adds an operator, who acts on the first lock.
-    pub fn intervene(&mut self, at: Duration, action: OperatorAction) {
-        self.interventions.push(Intervention { host: self.hosts.len(), at, name: 0, action });
-        self.add(Host { is_one_shot: true, ..Host::default() }, []);
+    pub fn add_operator(&mut self, at: Duration, action: OperatorAction) {
+        self.interventions.push(Intervention { host: self.hosts.len(), at, lock: 0, action });
+        self.add_host(Host { is_one_shot: true, ..Host::default() }, []);
     }
 
     /// Adds a host with these jobs.
-    pub fn add(&mut self, host: Host, jobs: impl IntoIterator<Item = Job>) {
+    pub fn add_host(&mut self, host: Host, jobs: impl IntoIterator<Item = Job>) {
         let index = self.hosts.len();
         self.hosts.push(host);
         self.jobs.extend(jobs.into_iter().map(|job| Job { host: index, ..job }));
@@ -283,10 +283,10 @@ impl Scene {
         let mut scene = Scene::new(store, round_trip);
         for number in 0..=waiters {
             let work = if number == 0 { Duration::from_secs(100) } else { work };
-            let at = Duration::from_secs(10 * u64::from(number > 0))
+            let start = Duration::from_secs(10 * u64::from(number > 0))
                 + Duration::from_millis(200) * number;
-            let job = Job::new(LockKind::Mutex, at, work);
-            scene.add(Host { is_one_shot: true, ..Host::default() }, [job]);
+            let job = Job::new(LockKind::Mutex, start, work);
+            scene.add_host(Host { is_one_shot: true, ..Host::default() }, [job]);
         }
         scene
     }
@@ -296,10 +296,10 @@ impl Scene {
     pub fn many_locks(locks: usize, round_trip: Duration, commit_latency: Duration) -> Scene {
         let mut scene = Scene { commit_latency, ..Scene::new(StoreKind::Database, round_trip) };
         let hold = Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_secs(100));
-        let holds = (NAMES.len()..).take(locks).map(|name| Job { name, ..hold });
-        let turn = |at| Job::new(LockKind::Mutex, Duration::from_secs(at), Duration::from_secs(1));
-        scene.add(Host::default(), holds.chain((5..90).step_by(3).map(turn)));
-        scene.add(Host { is_one_shot: true, ..Host::default() }, (5..90).step_by(3).map(turn));
+        let holds = (LOCK_NAMES.len()..).take(locks).map(|lock| Job { lock, ..hold });
+        let job = |at| Job::new(LockKind::Mutex, Duration::from_secs(at), Duration::from_secs(1));
+        scene.add_host(Host::default(), holds.chain((5..90).step_by(3).map(job)));
+        scene.add_host(Host { is_one_shot: true, ..Host::default() }, (5..90).step_by(3).map(job));
         scene
     }
 }
@@ -335,17 +335,17 @@ impl StoreKind {
 
 impl Job {
     /// Creates a job with a blocking acquire and the default options.
-    pub fn new(kind: LockKind, at: Duration, work: Duration) -> Job {
+    pub fn new(kind: LockKind, start: Duration, work: Duration) -> Job {
         let (end, options) = (JobEnd::Release, LockOptions::default());
-        Job { host: 0, at, name: 0, kind, timeout: None, cancels: false, work, end, options }
+        Job { host: 0, start, lock: 0, kind, timeout: None, cancels: false, work, end, options }
     }
 
-    pub(crate) fn uses(&self, name: usize) -> bool {
-        self.name == name || self.kind == LockKind::Set
+    pub(crate) fn uses(&self, lock: usize) -> bool {
+        self.lock == lock || self.kind == LockKind::Set
     }
 
-    pub(crate) fn meets(&self, other: &Job) -> bool {
-        self.uses(other.name) || other.uses(self.name)
+    pub(crate) fn contends_with(&self, other: &Job) -> bool {
+        self.uses(other.lock) || other.uses(self.lock)
     }
 
     /// Election candidates and non-blocking acquires make their own claims.
@@ -373,10 +373,10 @@ impl LockKind {
         !matches!(self, LockKind::Read | LockKind::Permits(_))
     }
 
-    pub(crate) fn fit(kinds: impl Iterator<Item = LockKind> + Clone, capacity: u32) -> bool {
+    pub(crate) fn can_coexist(kinds: impl Iterator<Item = LockKind> + Clone, limit: u32) -> bool {
         let permits = |kind| if let LockKind::Permits(permits) = kind { permits } else { 0 };
         let is_shared = !kinds.clone().any(LockKind::is_exclusive);
-        kinds.clone().count() == 1 || is_shared && kinds.map(permits).sum::<u32>() <= capacity
+        kinds.clone().count() == 1 || is_shared && kinds.map(permits).sum::<u32>() <= limit
     }
 }
 

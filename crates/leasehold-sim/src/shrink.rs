@@ -1,27 +1,28 @@
 //! Reduces a failing scene to a small one that violates the same guarantee.
 
 use crate::executor::HostClock;
-use crate::promise::Promise;
+use crate::guarantee::Guarantee;
 use crate::scene::{Host, LockOptions, Scene};
 use std::time::Duration;
 
 /// Shrinking stops once its runs have sent this many requests.
-const MOST_REQUESTS: u64 = 200_000;
+const MAX_REQUESTS: u64 = 200_000;
 
 /// Removes jobs and faults, and resets options and clocks, while the scene still fails.
-pub fn shrink(scene: Scene, promise: Promise) -> Scene {
-    let mut shrinker = Shrinker { scene, promise, requests: 0 };
+pub fn shrink(scene: Scene, guarantee: Guarantee) -> Scene {
+    let mut shrinker = Shrinker { scene, guarantee, requests: 0 };
     loop {
         let before = shrinker.scene.clone();
-        shrinker.remove_parts(|scene| &mut scene.faults);
-        shrinker.remove_parts(|scene| &mut scene.interventions);
-        shrinker.remove_parts(|scene| &mut scene.jobs);
-        shrinker.attempt(|scene| scene.handshake = 0);
-        shrinker.attempt(|scene| scene.round_trip = scene.round_trip.min(Duration::from_millis(1)));
-        shrinker.attempt(|scene| {
-            scene.jobs.iter_mut().for_each(|it| {
-                it.options =
-                    LockOptions { is_durable: it.options.is_durable, ..LockOptions::default() }
+        shrinker.remove_chunks(|scene| &mut scene.faults);
+        shrinker.remove_chunks(|scene| &mut scene.interventions);
+        shrinker.remove_chunks(|scene| &mut scene.jobs);
+        shrinker.try_change(|scene| scene.handshake_rtts = 0);
+        shrinker
+            .try_change(|scene| scene.round_trip = scene.round_trip.min(Duration::from_millis(1)));
+        shrinker.try_change(|scene| {
+            scene.jobs.iter_mut().for_each(|job| {
+                job.options =
+                    LockOptions { is_durable: job.options.is_durable, ..LockOptions::default() }
             })
         });
         shrinker.reset_hosts(|host| host.clock = HostClock::default());
@@ -35,21 +36,22 @@ pub fn shrink(scene: Scene, promise: Promise) -> Scene {
 
 struct Shrinker {
     scene: Scene,
-    promise: Promise,
+    guarantee: Guarantee,
     requests: u64,
 }
 
 impl Shrinker {
     /// Keeps a change if the scene still fails with it.
-    fn attempt(&mut self, change: impl FnOnce(&mut Scene)) -> bool {
+    fn try_change(&mut self, change: impl FnOnce(&mut Scene)) -> bool {
         let mut smaller = self.scene.clone();
         change(&mut smaller);
-        if smaller == self.scene || self.requests > MOST_REQUESTS {
+        if smaller == self.scene || self.requests > MAX_REQUESTS {
             return false;
         }
         let history = crate::run(&smaller);
         self.requests += history.requests.iter().sum::<u64>();
-        let fails = history.violations.iter().any(|violation| violation.promise == self.promise);
+        let fails =
+            history.violations.iter().any(|violation| violation.guarantee == self.guarantee);
         if fails {
             self.scene = smaller;
         }
@@ -57,14 +59,14 @@ impl Shrinker {
     }
 
     /// Removes halves of a list, then quarters, and so on.
-    fn remove_parts<T>(&mut self, list: fn(&mut Scene) -> &mut Vec<T>) {
+    fn remove_chunks<T>(&mut self, list: fn(&mut Scene) -> &mut Vec<T>) {
         let mut size = list(&mut self.scene).len();
         while size > 0 {
-            let mut at = 0;
-            while at < list(&mut self.scene).len() {
-                let end = (at + size).min(list(&mut self.scene).len());
-                if !self.attempt(|scene| drop(list(scene).drain(at..end))) {
-                    at = end;
+            let mut start = 0;
+            while start < list(&mut self.scene).len() {
+                let end = (start + size).min(list(&mut self.scene).len());
+                if !self.try_change(|scene| drop(list(scene).drain(start..end))) {
+                    start = end;
                 }
             }
             size /= 2;
@@ -72,6 +74,6 @@ impl Shrinker {
     }
 
     fn reset_hosts(&mut self, reset: fn(&mut Host)) {
-        self.attempt(|scene| scene.hosts.iter_mut().for_each(reset));
+        self.try_change(|scene| scene.hosts.iter_mut().for_each(reset));
     }
 }

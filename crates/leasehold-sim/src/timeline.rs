@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// A longer entry overflows into the lanes to its right.
-const LANE: usize = 26;
+const LANE_WIDTH: usize = 26;
 
 /// With more clients, each entry names its client instead.
-const MOST_LANES: usize = 8;
+const MAX_LANES: usize = 8;
 
 /// A scene and its run, for printing.
 pub struct Timeline<'a>(pub &'a Scene, pub &'a History);
@@ -20,34 +20,36 @@ impl fmt::Display for Timeline<'_> {
         let operators = scene.interventions.iter().map(|it| it.host);
         let hosts: BTreeSet<_> = scene.jobs.iter().map(|job| job.host).chain(operators).collect();
         let hosts = Vec::from_iter(hosts);
-        describe(f, scene, &hosts)?;
-        let has_lanes = hosts.len() <= MOST_LANES;
+        write_header(f, scene, &hosts)?;
+        let has_lanes = hosts.len() <= MAX_LANES;
         if has_lanes {
-            let heads: String =
-                hosts.iter().map(|host| format!("{:LANE$}", format!("| client {host}"))).collect();
-            writeln!(f, "\n{:>9} {}", "seconds", heads.trim_end())?;
+            let header: String = hosts
+                .iter()
+                .map(|host| format!("{:LANE_WIDTH$}", format!("| client {host}")))
+                .collect();
+            writeln!(f, "\n{:>9} {}", "seconds", header.trim_end())?;
         }
         for event in &history.events {
             let Ok(lane) = hosts.binary_search(&event.host) else { continue };
             let indent = match has_lanes {
-                true => format!("{:LANE$}", "|").repeat(lane),
+                true => format!("{:LANE_WIDTH$}", "|").repeat(lane),
                 false => format!("client {:<4}", event.host),
             };
             writeln!(f, "{:9.3} {indent}| {}", event.at.as_secs_f64(), event.text)?;
         }
         for violation in &history.violations {
             let at = violation.at.as_secs_f64();
-            writeln!(f, "{at:9.3} VIOLATION {:?}: {}", violation.promise, violation.details)?;
+            writeln!(f, "{at:9.3} VIOLATION {:?}: {}", violation.guarantee, violation.details)?;
         }
         Ok(())
     }
 }
 
-fn describe(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> fmt::Result {
-    let Scene { store, round_trip, handshake, permits, .. } = scene;
+fn write_header(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> fmt::Result {
+    let Scene { store, round_trip, handshake_rtts, permits, .. } = scene;
     write!(f, "{store:?}, round trip {round_trip:?}, ")?;
-    writeln!(f, "{handshake} more to connect, semaphores of {permits}")?;
-    for index in hosts.iter().take(MOST_LANES) {
+    writeln!(f, "{handshake_rtts} more to connect, semaphores of {permits}")?;
+    for index in hosts.iter().take(MAX_LANES) {
         writeln!(f, "client {index}: {:?}", scene.hosts[*index])?;
     }
     let jobs = scene.jobs.iter().enumerate();

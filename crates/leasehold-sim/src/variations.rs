@@ -3,7 +3,7 @@
 use crate::random::Random;
 use crate::redis;
 use crate::scene::{
-    Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, NAMES, OperatorAction, Scene,
+    Fault, FaultKind, Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scene,
     StoreKind,
 };
 use std::time::Duration;
@@ -36,10 +36,10 @@ pub(crate) fn vary(mut scene: Scene) -> Scene {
     if random.percent(20) {
         let job = random.pick(&scene.jobs);
         let host = random.percent(50).then_some(job.host);
-        scene.faults.push(Fault { host, ..aimed_fault(random, &scene, FaultKind::Partition) });
+        scene.faults.push(Fault { host, ..targeted_fault(random, &scene, FaultKind::Partition) });
     }
     for _ in 0..random.pick(&[0, 0, 0, 0, 1, 1, 2]) {
-        add_operator(random, &mut scene);
+        add_intervention(random, &mut scene);
     }
     if (scene.faults.is_empty() || scene.store == Cluster) && random.percent(25) {
         scene.faults.clear();
@@ -63,7 +63,7 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
     let kinds = server_faults(random, store);
     for _ in 0..random.pick(&[0, 1, 1, 1, 2, 3]) {
         let kind = random.pick(kinds);
-        let fault = aimed_fault(random, scene, kind);
+        let fault = targeted_fault(random, scene, kind);
         let is_failover = matches!(kind, FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes);
         if is_failover && random.percent(50) {
             let from = fault.from.saturating_sub(random.up_to(Duration::from_secs(3)));
@@ -100,15 +100,15 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
 
 /// Returns a fault that starts while a job connects, works or finishes. Its length is often just
 /// under what a holder survives.
-fn aimed_fault(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
+fn targeted_fault(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
     // The first job does not wait, so the time of its hand-off is known.
-    let first = scene.jobs.iter().min_by_key(|job| job.at).copied();
+    let first = scene.jobs.iter().min_by_key(|job| job.start).copied();
     let job = first.filter(|_| random.percent(50)).unwrap_or_else(|| random.pick(&scene.jobs));
-    let (ttl, requests) = (job.options.ttl, scene.round_trip * 30);
+    let (ttl, request_time) = (job.options.ttl, scene.round_trip * 30);
     let offsets = [
-        random.up_to(requests),
-        job.work + random.up_to(requests),
-        job.work + requests + random.up_to(ttl / 20),
+        random.up_to(request_time),
+        job.work + random.up_to(request_time),
+        job.work + request_time + random.up_to(ttl / 20),
         random.up_to(ttl * 2),
     ];
     let lengths = [random.up_to(ttl / 10), ttl / 2 + random.up_to(ttl / 10), random.up_to(ttl * 2)];
@@ -118,30 +118,30 @@ fn aimed_fault(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
     };
     let server = match scene.store {
         StoreKind::Cluster if kind == FaultKind::MigrateSlot || random.percent(70) => {
-            redis::first_shard_of(NAMES[0])
+            redis::initial_shard(LOCK_NAMES[0])
         }
-        store => random.between(1, redis::shards(store) as u64) as usize - 1,
+        store => random.between(1, redis::shard_count(store) as u64) as usize - 1,
     };
-    Fault { server, ..Fault::new(kind, job.at + random.pick(&offsets), length) }
+    Fault { server, ..Fault::new(kind, job.start + random.pick(&offsets), length) }
 }
 
 /// Adds a client that waits behind the first job, and must survive an outage soon after its grant.
 fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
-    let Some(first) = scene.jobs.iter().min_by_key(|job| job.at).copied() else { return };
-    let (ttl, requests) = (Duration::from_secs(random.pick(&[10, 30])), scene.round_trip * 30);
+    let Some(first) = scene.jobs.iter().min_by_key(|job| job.start).copied() else { return };
+    let (ttl, request_time) = (Duration::from_secs(random.pick(&[10, 30])), scene.round_trip * 30);
     let options =
         LockOptions { ttl, is_durable: first.options.is_durable, ..LockOptions::default() };
-    let job = Job::new(LockKind::Mutex, first.at + requests, ttl * 2);
-    let job = Job { name: first.name, options, ..job };
-    scene.add(Host::default(), [job]);
+    let job = Job::new(LockKind::Mutex, first.start + request_time, ttl * 2);
+    let job = Job { lock: first.lock, options, ..job };
+    scene.add_host(Host::default(), [job]);
     let kind =
         if scene.store.has_replicas() { FaultKind::PrimaryKilled } else { FaultKind::Partition };
     let server = if scene.store == StoreKind::Cluster {
-        redis::first_shard_of(NAMES[first.name])
+        redis::initial_shard(LOCK_NAMES[first.lock])
     } else {
         0
     };
-    let from = job.at + first.work + random.up_to(ttl / 10);
+    let from = job.start + first.work + random.up_to(ttl / 10);
     scene.faults.push(Fault { server, ..Fault::new(kind, from, ttl / 4 + random.up_to(ttl / 4)) });
 }
 
@@ -149,34 +149,34 @@ fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
 fn add_burst(random: &mut Random, scene: &mut Scene) {
     let first = random.pick(&scene.jobs);
     let work = random.pick(&[Duration::from_millis(20), first.options.ttl / 20]);
-    let job = Job::new(LockKind::Mutex, first.at, work);
-    let job = Job { host: first.host, name: first.name, options: first.options, ..job };
+    let job = Job::new(LockKind::Mutex, first.start, work);
+    let job = Job { host: first.host, lock: first.lock, options: first.options, ..job };
     scene.hosts[job.host].is_one_shot = false;
     let tasks = if job.options.min_hold.is_zero() { random.between(3, 20) as u32 } else { 2 };
-    scene.jobs.extend((0..tasks).map(|number| Job { at: job.at + work / 8 * number, ..job }));
+    scene.jobs.extend((0..tasks).map(|number| Job { start: job.start + work / 8 * number, ..job }));
 }
 
 fn vary_jobs(random: &mut Random, scene: &mut Scene) {
     let is_small = scene.jobs.len() < 12;
-    let (min_hold, lock_delay, max_hold) =
+    let (has_min_hold, has_lock_delay, has_max_hold) =
         (random.percent(15) && is_small, random.percent(30), random.percent(25));
     for job in &mut scene.jobs {
         let ttl = job.options.ttl;
-        if min_hold {
+        if has_min_hold {
             job.options.min_hold = ttl * 5 / 4;
         }
-        if lock_delay {
+        if has_lock_delay {
             job.options.lock_delay = ttl / 3;
         }
-        if max_hold {
+        if has_max_hold {
             job.options.max_hold = Some(ttl / 4);
         }
         let can_detach = job.kind != LockKind::Set
             && job.kind != LockKind::Downgrade
             && !scene.store.has_fallback();
         if can_detach && is_small && random.percent(15) {
-            let pauses = [random.up_to(ttl), ttl + random.up_to(ttl / 3)];
-            (job.end, job.options.lock_delay) = (JobEnd::Detach(random.pick(&pauses)), ttl / 3);
+            let delays = [random.up_to(ttl), ttl + random.up_to(ttl / 3)];
+            (job.end, job.options.lock_delay) = (JobEnd::Detach(random.pick(&delays)), ttl / 3);
         }
         if random.percent(10) {
             let timeouts = [random.up_to(scene.round_trip * 3), random.up_to(ttl)];
@@ -186,7 +186,7 @@ fn vary_jobs(random: &mut Random, scene: &mut Scene) {
     }
 }
 
-fn add_operator(random: &mut Random, scene: &mut Scene) {
+fn add_intervention(random: &mut Random, scene: &mut Scene) {
     let job = random.pick(&scene.jobs);
     let action = match job.kind {
         LockKind::Permits(_) if random.percent(60) => {
@@ -194,5 +194,5 @@ fn add_operator(random: &mut Random, scene: &mut Scene) {
         }
         _ => OperatorAction::Revoke,
     };
-    scene.intervene(job.at + random.up_to(job.work), action);
+    scene.add_operator(job.start + random.up_to(job.work), action);
 }

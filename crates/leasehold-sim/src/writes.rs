@@ -11,9 +11,9 @@ pub struct Writes {
 
 impl Writes {
     /// Counts a write. Returns `is_match`, which says whether its condition was met.
-    pub(crate) fn count(&mut self, holds: bool) -> bool {
+    pub(crate) fn count(&mut self, is_match: bool) -> bool {
         self.total += 1;
-        self.conflicts += u64::from(!holds);
-        holds
+        self.conflicts += u64::from(!is_match);
+        is_match
     }
 }

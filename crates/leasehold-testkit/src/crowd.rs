@@ -8,7 +8,7 @@ pub type Cycle = Box<dyn FnMut() -> Duration>;
 
 /// The throughput and tail latency of a contended lock.
 #[derive(Debug)]
-pub struct Figures {
+pub struct ContentionStats {
     /// Grants per second.
     pub grants_per_s: f64,
     /// The 99th percentile of the waiting time.
@@ -19,39 +19,39 @@ pub struct Figures {
 
 /// Runs `count` clients for `duration`, each in a loop on its own thread.
 pub fn contend(
-    (count, time): (usize, Duration),
-    cycle: impl Fn(usize) -> Cycle + Send + Sync,
-) -> Figures {
-    let (cycle, end, grants) = (&cycle, Instant::now() + time, &AtomicU64::new(0));
+    (count, duration): (usize, Duration),
+    new_cycle: impl Fn(usize) -> Cycle + Send + Sync,
+) -> ContentionStats {
+    let (new_cycle, end, grants) = (&new_cycle, Instant::now() + duration, &AtomicU64::new(0));
     let waits: Vec<(Duration, u64)> = std::thread::scope(|scope| {
-        let client = |number| {
+        let spawn_client = |number| {
             scope.spawn(move || {
-                let mut cycle = cycle(number);
-                let mut counted = || {
+                let mut cycle = new_cycle(number);
+                let mut measure = || {
                     let before = grants.load(Ordering::SeqCst);
                     let waited = cycle();
                     (waited, grants.fetch_add(1, Ordering::SeqCst) - before)
                 };
-                std::iter::from_fn(|| (Instant::now() < end).then(&mut counted)).collect::<Vec<_>>()
+                std::iter::from_fn(|| (Instant::now() < end).then(&mut measure)).collect::<Vec<_>>()
             })
         };
-        let clients: Vec<_> = (0..count).map(client).collect();
+        let clients: Vec<_> = (0..count).map(spawn_client).collect();
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
-    let at = waits.len() * 99 / 100;
+    let p99_index = waits.len() * 99 / 100;
     let (mut times, mut overtaken): (Vec<Duration>, Vec<u64>) = waits.into_iter().unzip();
     times.sort_unstable();
     overtaken.sort_unstable();
-    let grants_per_s = times.len() as f64 / time.as_secs_f64();
-    Figures { grants_per_s, p99: times[at], p99_overtaken: overtaken[at] }
+    let grants_per_s = times.len() as f64 / duration.as_secs_f64();
+    ContentionStats { grants_per_s, p99: times[p99_index], p99_overtaken: overtaken[p99_index] }
 }
 
 /// Returns a cycle that holds any kind of lock for 10 ms.
 pub fn client<G>(acquire: impl Fn() -> G + 'static, release: impl Fn(G) + 'static) -> Cycle {
     Box::new(move || {
-        let begun = Instant::now();
+        let started = Instant::now();
         let guard = acquire();
-        let waited = begun.elapsed();
+        let waited = started.elapsed();
         std::thread::sleep(Duration::from_millis(10));
         release(guard);
         waited
@@ -59,12 +59,12 @@ pub fn client<G>(acquire: impl Fn() -> G + 'static, release: impl Fn(G) + 'stati
 }
 
 /// Returns a 10 ms cycle of the published algorithm, with the usual backoff of 50 to 250 ms.
-pub fn textbook(ports: &[u16], number: usize) -> Cycle {
+pub fn textbook_redlock(ports: &[u16], number: usize) -> Cycle {
     let connect = |port: &u16| {
         redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap().get_connection().unwrap()
     };
     let mut servers: Vec<redis::Connection> = ports.iter().map(connect).collect();
-    let mut all = move |command: &redis::Cmd| {
+    let mut broadcast = move |command: &redis::Cmd| {
         let packed = command.get_packed_command();
         servers.iter_mut().for_each(|server| server.send_packed_command(&packed).unwrap());
         let replies = servers.iter_mut().map(|server| server.recv_response().unwrap());
@@ -75,17 +75,17 @@ pub fn textbook(ports: &[u16], number: usize) -> Cycle {
     let delete_own =
         "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end";
     release.arg(delete_own).arg(1).arg("textbook").arg(number);
-    let (majority, mut dice) = (ports.len() / 2 + 1, number as u64 + 1);
+    let (majority, mut rng_state) = (ports.len() / 2 + 1, number as u64 + 1);
     Box::new(move || {
-        let begun = Instant::now();
-        while all(&set) < majority {
-            all(&release);
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            std::thread::sleep(Duration::from_millis(50 + (dice >> 33) % 200));
+        let started = Instant::now();
+        while broadcast(&set) < majority {
+            broadcast(&release);
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            std::thread::sleep(Duration::from_millis(50 + (rng_state >> 33) % 200));
         }
-        let waited = begun.elapsed();
+        let waited = started.elapsed();
         std::thread::sleep(Duration::from_millis(10));
-        all(&release);
+        broadcast(&release);
         waited
     })
 }

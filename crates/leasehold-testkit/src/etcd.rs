@@ -1,6 +1,6 @@
 //! A private etcd server, or several that form a cluster.
 
-use crate::process::{Folder, Process, free_port, text_of, wait_until};
+use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use rustix::process::Signal;
 use std::process::Command;
 
@@ -9,7 +9,7 @@ pub struct EtcdServer {
     process: Option<Process>,
     port: u16,
     command: Vec<String>,
-    folder: Folder,
+    folder: TempFolder,
 }
 
 impl EtcdServer {
@@ -27,52 +27,53 @@ impl EtcdServer {
     pub fn cluster(members: usize, options: &[&str]) -> Vec<EtcdServer> {
         let ports: Vec<u16> = (0..members * 2).map(|_| free_port()).collect();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let all: Vec<String> =
+        let initial_cluster: Vec<String> =
             (0..members).map(|n| format!("n{n}={}", url(ports[2 * n + 1]))).collect();
-        let new = |n: usize| {
-            let (client, peer, folder) = (url(ports[2 * n]), url(ports[2 * n + 1]), Folder::new());
+        let new_member = |n: usize| {
+            let (client, peer, folder) =
+                (url(ports[2 * n]), url(ports[2 * n + 1]), TempFolder::new());
             let (name, data) = (format!("n{n}"), folder.join("data").display().to_string());
-            let all = all.join(",");
-            let own = ["etcd", "--unsafe-no-fsync", "--name", &name, "--data-dir", &data];
-            let cluster = ["--initial-cluster", &all];
+            let initial_cluster = initial_cluster.join(",");
+            let base = ["etcd", "--unsafe-no-fsync", "--name", &name, "--data-dir", &data];
+            let cluster = ["--initial-cluster", &initial_cluster];
             let clients = ["--listen-client-urls", &client, "--advertise-client-urls", &client];
             let peers = ["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer];
-            let args = [&own[..], &cluster, &clients, &peers, options].concat();
+            let args = [&base[..], &cluster, &clients, &peers, options].concat();
             let command = args.into_iter().map(str::to_owned).collect();
             EtcdServer { process: None, port: ports[2 * n], command, folder }
         };
-        let mut servers: Vec<EtcdServer> = (0..members).map(new).collect();
-        servers.iter_mut().for_each(EtcdServer::run);
-        servers.iter().for_each(EtcdServer::wait);
+        let mut servers: Vec<EtcdServer> = (0..members).map(new_member).collect();
+        servers.iter_mut().for_each(EtcdServer::spawn);
+        servers.iter().for_each(EtcdServer::wait_until_ready);
         servers
     }
 
     /// Restarts the server with its data.
     pub fn restart(&mut self) {
-        self.run();
-        self.wait();
+        self.spawn();
+        self.wait_until_ready();
     }
 
     /// Restarts the server with an additional TLS listener, and returns its port.
     pub fn serve_tls(&mut self, key: &str, certificate: &str) -> u16 {
         let port = free_port();
-        let at = self.command.iter().position(|word| word == "--listen-client-urls").unwrap();
-        self.command[at + 1] += &format!(",https://127.0.0.1:{port}");
+        let index = self.command.iter().position(|arg| arg == "--listen-client-urls").unwrap();
+        self.command[index + 1] += &format!(",https://127.0.0.1:{port}");
         self.command.extend(["--key-file", key, "--cert-file", certificate].map(str::to_owned));
         self.restart();
         port
     }
 
-    fn run(&mut self) {
+    fn spawn(&mut self) {
         self.process = None;
         let command: Vec<&str> = self.command.iter().map(String::as_str).collect();
         self.process = Some(Process::start(&self.folder.join("log"), &command));
     }
 
-    fn wait(&self) {
+    fn wait_until_ready(&self) {
         wait_until("server did not start: etcd", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "etcd exited: {}", text_of(&self.folder.join("log")));
+            assert!(process.is_running(), "etcd exited: {}", read_text(&self.folder.join("log")));
             self.is_healthy()
         });
     }
@@ -86,15 +87,15 @@ impl EtcdServer {
 
     /// Enables authentication. The user `app` (password `right`) may use only the keys that start
     /// with `prefix`. The password of `root` is `secret`.
-    pub fn protect(&self, prefix: &str) {
-        let users = [
+    pub fn enable_auth(&self, prefix: &str) {
+        let setup = [
             "user add root:secret",
             "user add app:right",
             "role add locks",
             "user grant-role root root",
         ];
-        for words in [&users[..], &["user grant-role app locks"]].concat() {
-            self.ctl(&words.split(' ').collect::<Vec<_>>());
+        for args in [&setup[..], &["user grant-role app locks"]].concat() {
+            self.ctl(&args.split(' ').collect::<Vec<_>>());
         }
         self.ctl(&["role", "grant-permission", "--prefix", "locks", "readwrite", prefix]);
         self.ctl(&["auth", "enable"]);
@@ -106,7 +107,7 @@ impl EtcdServer {
     }
 
     /// How many gRPC requests the server has received.
-    pub fn requests(&self) -> u64 {
+    pub fn request_count(&self) -> u64 {
         let url = format!("http://127.0.0.1:{}/metrics", self.port());
         let output = Command::new("curl").args(["-sf", "--noproxy", "*", &url]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -126,12 +127,12 @@ impl EtcdServer {
         self.process.as_ref().unwrap().signal(signal);
     }
 
-    fn etcdctl(&self, words: &[&str]) -> Command {
+    fn etcdctl(&self, args: &[&str]) -> Command {
         let mut command = Command::new("etcdctl");
         command
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", &format!("127.0.0.1:{}", self.port)])
-            .args(words);
+            .args(args);
         command
     }
 
@@ -139,8 +140,8 @@ impl EtcdServer {
     ///
     /// # Errors
     /// Returns its error output if it fails.
-    pub fn try_ctl(&self, words: &[&str]) -> Result<Vec<String>, String> {
-        let output = self.etcdctl(words).output().unwrap();
+    pub fn try_ctl(&self, args: &[&str]) -> Result<Vec<String>, String> {
+        let output = self.etcdctl(args).output().unwrap();
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
@@ -153,7 +154,7 @@ impl EtcdServer {
     }
 
     /// Runs `etcdctl`, and returns the lines of its output.
-    pub fn ctl(&self, words: &[&str]) -> Vec<String> {
-        self.try_ctl(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    pub fn ctl(&self, args: &[&str]) -> Vec<String> {
+        self.try_ctl(args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
     }
 }

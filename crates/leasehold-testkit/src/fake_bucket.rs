@@ -1,24 +1,24 @@
 //! An in-memory S3 bucket with the quirks of services that cannot run locally.
 
-use crate::process::Folder;
-use crate::web::{WebRequest, WebResponse, answer_with};
+use crate::process::TempFolder;
+use crate::web::{WebRequest, WebResponse, serve_with};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 /// Handles a request. It may delegate to [`BucketState::execute`].
-type Quirk = Box<dyn FnMut(&mut Contents, &WebRequest) -> WebResponse + Send>;
+type Quirk = Box<dyn FnMut(&mut BucketState, &WebRequest) -> WebResponse + Send>;
 
 /// A fake S3 server with one bucket.
 pub struct FakeBucket {
-    state: Arc<Mutex<(Contents, Quirk)>>,
+    state: Arc<Mutex<(BucketState, Quirk)>>,
     port: u16,
-    folder: Folder,
+    folder: TempFolder,
 }
 
 /// The contents of the bucket.
 #[derive(Default)]
-pub struct Contents {
+pub struct BucketState {
     /// The objects, by URL path.
     pub objects: BTreeMap<String, FakeObject>,
     writes: u64,
@@ -37,14 +37,14 @@ pub struct FakeObject {
 impl FakeBucket {
     /// Starts the server.
     pub fn start() -> FakeBucket {
-        let quirk: Quirk = Box::new(Contents::execute);
-        let state = Arc::new(Mutex::new((Contents::default(), quirk)));
+        let quirk: Quirk = Box::new(BucketState::execute);
+        let state = Arc::new(Mutex::new((BucketState::default(), quirk)));
         let shared = Arc::clone(&state);
-        let port = answer_with(move |request| {
-            let (contents, quirk) = &mut *shared.lock().unwrap();
-            quirk(contents, request)
+        let port = serve_with(move |request| {
+            let (bucket, quirk) = &mut *shared.lock().unwrap();
+            quirk(bucket, request)
         });
-        let folder = Folder::new();
+        let folder = TempFolder::new();
         let credentials = "[default]\naws_access_key_id = k\naws_secret_access_key = s\n";
         std::fs::write(folder.join("credentials"), credentials).unwrap();
         FakeBucket { state, port, folder }
@@ -53,7 +53,7 @@ impl FakeBucket {
     /// Replaces the request handler.
     pub fn set_quirk(
         &self,
-        quirk: impl FnMut(&mut Contents, &WebRequest) -> WebResponse + Send + 'static,
+        quirk: impl FnMut(&mut BucketState, &WebRequest) -> WebResponse + Send + 'static,
     ) {
         self.state.lock().unwrap().1 = Box::new(quirk);
     }
@@ -72,7 +72,7 @@ impl FakeBucket {
     }
 }
 
-impl Contents {
+impl BucketState {
     /// Handles a request as S3 does. Accepts an ETag with or without quotes.
     pub fn execute(&mut self, request: &WebRequest) -> WebResponse {
         let (old, header) = (self.objects.get(&request.path), |name| request.headers.get(name));
@@ -80,7 +80,7 @@ impl Contents {
             return self.list(&request.path);
         }
         if request.method == "GET" {
-            return old.map_or(status(404), |old| (old.head(), old.body.clone()));
+            return old.map_or(status(404), |old| (old.response_head(), old.body.clone()));
         }
         let differs = |tag: &String| old.is_none_or(|old| old.etag != tag.trim_matches('"'));
         if header("if-none-match").is_some() && old.is_some()
@@ -89,7 +89,7 @@ impl Contents {
             return status(412);
         }
         self.put(&request.path, &request.body);
-        (self.objects[&request.path].head(), String::new())
+        (self.objects[&request.path].response_head(), String::new())
     }
 
     fn put(&mut self, path: &str, body: &str) {
@@ -99,10 +99,10 @@ impl Contents {
     }
 
     fn list(&self, query: &str) -> WebResponse {
-        let after = query.split(['?', '&']).find_map(|part| part.strip_prefix("start-after="));
-        let after = after.unwrap_or_default().replace("%2F", "/");
+        let cursor = query.split(['?', '&']).find_map(|part| part.strip_prefix("start-after="));
+        let cursor = cursor.unwrap_or_default().replace("%2F", "/");
         let keys = self.objects.iter().map(|(path, object)| (&path["/locks/".len()..], object));
-        let rows = keys.filter(|(key, _)| *key > after.as_str()).map(|(key, object)| {
+        let rows = keys.filter(|(key, _)| *key > cursor.as_str()).map(|(key, object)| {
             let (size, time) = (object.body.len(), "2026-01-01T00:00:00Z");
             format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
         });
@@ -113,7 +113,7 @@ impl Contents {
 
 impl FakeObject {
     /// This store's clock stands still, so clients must time every lease themselves.
-    fn head(&self) -> String {
+    fn response_head(&self) -> String {
         let time = "Thu, 01 Jan 2026 00:00:00 GMT";
         format!("200 OK\r\nETag: \"{}\"\r\nDate: {time}\r\nLast-Modified: {time}", self.etag)
     }

@@ -1,7 +1,7 @@
 //! A private Kubernetes API server with its etcd, without a cluster.
 
 use crate::etcd::EtcdServer;
-use crate::process::{Folder, Process, free_port, text_of, wait_until};
+use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use rustix::process::Signal;
 use std::process::Command;
 use std::sync::OnceLock;
@@ -19,11 +19,11 @@ impl Namespace {
     /// Creates a namespace with a new name.
     pub fn create() -> Namespace {
         static SERVER: OnceLock<KubeServer> = OnceLock::new();
-        static NAMES: AtomicU32 = AtomicU32::new(0);
+        static NEXT_NAMESPACE_ID: AtomicU32 = AtomicU32::new(0);
         let server = SERVER.get_or_init(KubeServer::start);
-        let name = format!("n{}", NAMES.fetch_add(1, Ordering::Relaxed));
-        let space = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
-        server.call("admin", "POST", "/api/v1/namespaces", &space).unwrap();
+        let name = format!("n{}", NEXT_NAMESPACE_ID.fetch_add(1, Ordering::Relaxed));
+        let body = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
+        server.call("admin", "POST", "/api/v1/namespaces", &body).unwrap();
         Namespace { server, name }
     }
 
@@ -39,8 +39,8 @@ impl Namespace {
     }
 
     /// Sends a request for the Leases of this namespace, and returns the response.
-    pub fn leases(&self, method: &str, rest: &str, body: &str) -> String {
-        self.server.leases(&self.name, [method, rest, body])
+    pub fn leases(&self, method: &str, suffix: &str, body: &str) -> String {
+        self.server.leases(&self.name, [method, suffix, body])
     }
 }
 
@@ -50,8 +50,8 @@ pub struct KubeServer {
     // Dropped after the API server.
     etcd: EtcdServer,
     port: u16,
-    folder: Folder,
-    more: Vec<String>,
+    folder: TempFolder,
+    extra_options: Vec<String>,
 }
 
 /// The token file. Each user's token is its name.
@@ -64,14 +64,15 @@ impl KubeServer {
     }
 
     /// Starts a server with extra command-line options.
-    pub fn start_with(more: Vec<String>) -> KubeServer {
+    pub fn start_with(extra_options: Vec<String>) -> KubeServer {
         let port = free_port();
-        let (etcd, folder) = (EtcdServer::start(), Folder::new());
+        let (etcd, folder) = (EtcdServer::start(), TempFolder::new());
         std::fs::write(folder.join("tokens"), USERS).unwrap();
         let key = folder.join("key").display().to_string();
-        let made = Command::new("openssl").args(["genrsa", "-out", &key, "2048"]).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-        let mut server = KubeServer { process: None, etcd, port, folder, more };
+        let output =
+            Command::new("openssl").args(["genrsa", "-out", &key, "2048"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let mut server = KubeServer { process: None, etcd, port, folder, extra_options };
         server.restart();
         server
     }
@@ -98,13 +99,13 @@ impl KubeServer {
             options.iter().map(|(name, value)| format!("--{name}={value}")).collect();
         let command: Vec<&str> = ["kube-apiserver"]
             .into_iter()
-            .chain(options.iter().chain(&self.more).map(String::as_str))
+            .chain(options.iter().chain(&self.extra_options).map(String::as_str))
             .collect();
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
         wait_until("server did not start: kube-apiserver", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "the API server exited: {}", text_of(&log));
+            assert!(process.is_running(), "the API server exited: {}", read_text(&log));
             self.call("admin", "GET", "/readyz", "").is_ok()
         });
     }
@@ -146,34 +147,34 @@ impl KubeServer {
             let (version, kind) = (value("apiVersion"), value("kind").to_lowercase());
             let group = if version == "v1" { "api" } else { "apis" };
             let path = format!("/{group}/{version}/namespaces/{namespace}/{kind}s");
-            let sent = self.send("admin", ["POST", "yaml"], &path, object);
-            sent.unwrap_or_else(|error| panic!("{kind}: {error}"));
+            let result = self.send("admin", ["POST", "yaml"], &path, object);
+            result.unwrap_or_else(|error| panic!("{kind}: {error}"));
         }
     }
 
     /// Returns a token for this service account, like the one that its pods get.
     pub fn token_of(&self, namespace: &str, account: &str) -> String {
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
-        let answer = self.call("admin", "POST", &path, r#"{"spec":{}}"#).unwrap();
-        let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
-        answer["status"]["token"].as_str().unwrap().to_owned()
+        let response = self.call("admin", "POST", &path, r#"{"spec":{}}"#).unwrap();
+        let response: serde_json::Value = serde_json::from_str(&response).unwrap();
+        response["status"]["token"].as_str().unwrap().to_owned()
     }
 
     /// Sends a request for the Leases of a namespace as an administrator, and returns the response.
-    pub fn leases(&self, namespace: &str, [method, rest, body]: [&str; 3]) -> String {
-        let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases{rest}");
+    pub fn leases(&self, namespace: &str, [method, suffix, body]: [&str; 3]) -> String {
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases{suffix}");
         self.call("admin", method, &path, body).unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
     /// Writes a kubeconfig for this user and a server at `port`. Returns the URL for Leasehold.
     pub fn url_at(&self, port: u16, user: &str) -> String {
-        static FILES: AtomicU32 = AtomicU32::new(0);
-        let number = FILES.fetch_add(1, Ordering::Relaxed);
+        static NEXT_FILE_ID: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT_FILE_ID.fetch_add(1, Ordering::Relaxed);
         let file = self.folder.join(format!("kubeconfig{number}"));
-        let authority = self.folder.join("certificates/apiserver.crt");
+        let ca_file = self.folder.join("certificates/apiserver.crt");
         let text = format!(
             "current-context: test\ncontexts: [{{name: test, context: {{cluster: test, user: test}}}}]\nclusters:\n- name: test\n  cluster: {{server: 'https://127.0.0.1:{port}', certificate-authority: {}}}\nusers: [{{name: test, user: {{token: {user}}}}}]\n",
-            authority.display()
+            ca_file.display()
         );
         std::fs::write(&file, text).unwrap();
         format!("kubernetes://default?kubeconfig={}", file.display())
@@ -199,9 +200,9 @@ impl Drop for KubeServer {
     /// Prints the log if the test failed, since the server may have exited.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = text_of(&self.folder.join("log"));
-            let last: Vec<&str> = log.lines().rev().take(20).collect();
-            println!("the last lines of the API server, in reverse:\n{}", last.join("\n"));
+            let log = read_text(&self.folder.join("log"));
+            let last_lines: Vec<&str> = log.lines().rev().take(20).collect();
+            println!("the last lines of the API server, in reverse:\n{}", last_lines.join("\n"));
         }
     }
 }

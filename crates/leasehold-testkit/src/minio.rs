@@ -1,6 +1,6 @@
 //! A private MinIO server, which implements the S3 API.
 
-use crate::process::{Folder, Process, free_port, text_of, wait_until};
+use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use rustix::process::Signal;
 use std::process::{Command, Output};
 
@@ -8,14 +8,14 @@ use std::process::{Command, Output};
 pub struct MinioServer {
     process: Option<Process>,
     port: u16,
-    folder: Folder,
+    folder: TempFolder,
 }
 
 impl MinioServer {
     /// Starts a server and waits until it is ready.
     pub fn start() -> MinioServer {
         let port = free_port();
-        let folder = Folder::new();
+        let folder = TempFolder::new();
         // Each directory is a bucket.
         std::fs::create_dir_all(folder.join("data/locks")).unwrap();
         let mut server = MinioServer { process: None, port, folder };
@@ -30,25 +30,25 @@ impl MinioServer {
             "[default]\naws_access_key_id = leasehold\naws_secret_access_key = {secret}-secret\n"
         );
         // Replace the file atomically, since clients may be reading it.
-        let (new, file) = (self.folder.join("new"), self.folder.join("credentials"));
-        std::fs::write(&new, text).unwrap();
-        std::fs::rename(new, file).unwrap();
+        let (temporary, file) = (self.folder.join("new"), self.folder.join("credentials"));
+        std::fs::write(&temporary, text).unwrap();
+        std::fs::rename(temporary, file).unwrap();
     }
 
     /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.process = None;
-        let (data, place) = (self.folder.join("data"), format!("127.0.0.1:{}", self.port));
+        let (data, address) = (self.folder.join("data"), format!("127.0.0.1:{}", self.port));
         let data = data.to_str().unwrap();
         let login = ["env", "MINIO_ROOT_USER=leasehold", "MINIO_ROOT_PASSWORD=right-secret"];
         let settings = ["MINIO_BROWSER=off", "MINIO_UPDATE=off"];
-        let server = ["minio", "server", "--quiet", "--address", &place, data];
+        let server = ["minio", "server", "--quiet", "--address", &address, data];
         let command = [&login[..], &settings, &server].concat();
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
         wait_until("server did not start: MinIO", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "MinIO exited: {}", text_of(&log));
+            assert!(process.is_running(), "MinIO exited: {}", read_text(&log));
             self.is_ready()
         });
     }
@@ -98,10 +98,10 @@ impl MinioServer {
     }
 
     /// The URL for Leasehold, with a key prefix and a server at `port`.
-    pub fn url_at(&self, port: u16, folder: &str) -> String {
+    pub fn url_at(&self, port: u16, prefix: &str) -> String {
         let credentials = self.folder.join("credentials");
         format!(
-            "s3://locks{folder}?endpoint=http://127.0.0.1:{port}&region=us-east-1&credentials={}",
+            "s3://locks{prefix}?endpoint=http://127.0.0.1:{port}&region=us-east-1&credentials={}",
             credentials.display()
         )
     }

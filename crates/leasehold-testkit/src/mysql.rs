@@ -1,6 +1,6 @@
 //! A private MariaDB server, or the MySQL server that `LEASEHOLD_MYSQL_SERVER` names.
 
-use crate::process::{Folder, Process, free_port, text_of, wait_until};
+use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use rustix::process::Signal;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -10,25 +10,25 @@ static MYSQLD: LazyLock<Option<String>> =
     LazyLock::new(|| std::env::var("LEASEHOLD_MYSQL_SERVER").ok());
 
 /// Copying a data directory is much faster than creating one.
-static EMPTY_DATABASE: LazyLock<Folder> = LazyLock::new(|| {
-    let folder = Folder::new();
+static EMPTY_DATABASE: LazyLock<TempFolder> = LazyLock::new(|| {
+    let folder = TempFolder::new();
     let data = format!("--datadir={}", folder.join("data").display());
     let mut install = Command::new(MYSQLD.as_deref().unwrap_or("mariadb-install-db"));
     // Concurrent installs would remove each other's temporary tables.
     install.env("TMPDIR", &*folder);
-    install.args(["--no-defaults", user(), &data]).args(small_server());
+    install.args(["--no-defaults", user_option(), &data]).args(size_options());
     match *MYSQLD {
         Some(_) => install.arg("--initialize-insecure"),
         None => install.args(["--auth-root-authentication-method=normal", "--skip-test-db"]),
     };
-    let made = install.output().unwrap();
-    assert!(made.status.success(), "{install:?}: {}", String::from_utf8_lossy(&made.stderr));
+    let output = install.output().unwrap();
+    assert!(output.status.success(), "{install:?}: {}", String::from_utf8_lossy(&output.stderr));
     folder
 });
 
 /// The default redo log has about 100 MB, which each server would copy. MySQL also gets MariaDB's
 /// defaults: no binary log, and no second port.
-fn small_server() -> &'static [&'static str] {
+fn size_options() -> &'static [&'static str] {
     match *MYSQLD {
         Some(_) => &["--innodb-redo-log-capacity=16M", "--skip-log-bin", "--mysqlx=OFF"],
         None => &["--innodb-log-file-size=16M"],
@@ -40,7 +40,7 @@ pub struct MysqlServer {
     process: Option<Process>,
     port: u16,
     command: Vec<String>,
-    folder: Folder,
+    folder: TempFolder,
 }
 
 impl MysqlServer {
@@ -53,12 +53,12 @@ impl MysqlServer {
     pub fn start_with(options: &[&str]) -> MysqlServer {
         let folder = EMPTY_DATABASE.copy();
         let data = format!("--datadir={}", folder.join("data").display());
-        let user = user();
+        let user = user_option();
         let port = free_port();
         let file = |option: &str, name: &str| format!("--{option}={}", folder.join(name).display());
         let (socket, pid, port_option) =
             (file("socket", "s"), file("pid-file", "pid"), format!("--port={port}"));
-        let fast = [
+        let speed_options = [
             "--innodb-flush-log-at-trx-commit=0",
             "--innodb-buffer-pool-size=64M",
             "--bind-address=127.0.0.1",
@@ -66,8 +66,8 @@ impl MysqlServer {
         let program = MYSQLD.as_deref().unwrap_or("mariadbd");
         let command = [
             &[program, "--no-defaults", user, &data, &socket, &pid, &port_option][..],
-            &fast,
-            small_server(),
+            &speed_options,
+            size_options(),
             options,
         ]
         .concat();
@@ -87,8 +87,8 @@ impl MysqlServer {
             (self.folder.join("log"), self.command.iter().map(String::as_str).collect::<Vec<_>>());
         let process = self.process.insert(Process::start(&log, &command));
         wait_until("server did not start: mysqld", || {
-            assert!(process.is_running(), "mysqld exited: {}", text_of(&log));
-            client(self.port, "SELECT 1").output().unwrap().status.success()
+            assert!(process.is_running(), "mysqld exited: {}", read_text(&log));
+            client_command(self.port, "SELECT 1").output().unwrap().status.success()
         });
     }
 
@@ -117,7 +117,7 @@ impl MysqlServer {
     /// # Errors
     /// Returns the server's error message.
     pub fn try_query(&self, sql: &str) -> Result<Vec<String>, String> {
-        let output = client(self.port, sql).output().unwrap();
+        let output = client_command(self.port, sql).output().unwrap();
         let (rows, error) =
             (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
         if output.status.success() {
@@ -129,11 +129,11 @@ impl MysqlServer {
 }
 
 /// The server runs as root only with `--user=root`.
-fn user() -> &'static str {
+fn user_option() -> &'static str {
     if rustix::process::geteuid().is_root() { "--user=root" } else { "--skip-external-locking" }
 }
 
-fn client(port: u16, sql: &str) -> Command {
+fn client_command(port: u16, sql: &str) -> Command {
     let mut client = Command::new("mariadb");
     client.args(["--no-defaults", "-h", "127.0.0.1", "-P", &port.to_string()]);
     client.args(["-u", "root", "-N", "-B", "-e", sql]);

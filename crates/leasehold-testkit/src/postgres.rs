@@ -1,21 +1,21 @@
 //! A private PostgreSQL server.
 
-use crate::process::{Folder, Process, free_port, text_of, wait_until};
+use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
 /// Copying a data directory is much faster than running `initdb`.
-static EMPTY_CLUSTER: LazyLock<Folder> = LazyLock::new(|| {
-    let folder = Folder::new();
+static EMPTY_CLUSTER: LazyLock<TempFolder> = LazyLock::new(|| {
+    let folder = TempFolder::new();
     let data = folder.join("data");
-    let made = as_postgres(&program("initdb"))
+    let output = as_postgres(&find_program("initdb"))
         .args(["-A", "trust", "-N", "--no-locale", "-E", "UTF8", "-U", "postgres", "-D"])
         .arg(&data)
         .output()
         .unwrap();
-    assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
+    assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
     folder
 });
 
@@ -23,7 +23,7 @@ static EMPTY_CLUSTER: LazyLock<Folder> = LazyLock::new(|| {
 pub struct PostgresServer {
     process: Option<Process>,
     port: u16,
-    folder: Folder,
+    folder: TempFolder,
     settings: Vec<String>,
 }
 
@@ -39,14 +39,14 @@ impl PostgresServer {
         let port = free_port();
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
         let mut server = PostgresServer { process: None, port, folder, settings };
-        server.run();
+        server.spawn();
         server
     }
 
     /// Starts the server process, for example after [`PostgresServer::crash`].
-    pub fn run(&mut self) {
+    pub fn spawn(&mut self) {
         let (data, sockets) = (self.folder.join("data"), self.folder.display().to_string());
-        let mut command = as_postgres(&program("postgres"));
+        let mut command = as_postgres(&find_program("postgres"));
         command.arg("-D").arg(data).args(["-p", &self.port.to_string(), "-k", &sockets]);
         for setting in [
             "listen_addresses=127.0.0.1",
@@ -57,20 +57,20 @@ impl PostgresServer {
             command.args(["-c", setting]);
         }
         command.args(self.settings.iter().flat_map(|setting| ["-c", setting]));
-        let words: Vec<String> = [command.get_program()]
+        let args: Vec<String> = [command.get_program()]
             .into_iter()
             .chain(command.get_args())
-            .map(|word| word.to_str().unwrap().to_owned())
+            .map(|arg| arg.to_str().unwrap().to_owned())
             .collect();
         let log = self.folder.join("log");
         self.process =
-            Some(Process::start(&log, &words.iter().map(String::as_str).collect::<Vec<_>>()));
+            Some(Process::start(&log, &args.iter().map(String::as_str).collect::<Vec<_>>()));
         wait_until("server did not start: postgres", || {
-            let ready = Command::new(program("pg_isready"))
+            let ready = Command::new(find_program("pg_isready"))
                 .args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()])
                 .status();
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "postgres exited: {}", text_of(&log));
+            assert!(process.is_running(), "postgres exited: {}", read_text(&log));
             ready.unwrap().success()
         });
     }
@@ -90,7 +90,7 @@ impl PostgresServer {
         let address =
             ["-h", "127.0.0.1", "-p", &self.port.to_string(), "-U", "postgres", "-d", "postgres"]
                 .map(str::to_owned);
-        let output = Command::new(program("psql"))
+        let output = Command::new(find_program("psql"))
             .args(address)
             .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", sql])
             .output()
@@ -109,31 +109,31 @@ impl PostgresServer {
     /// Restarts the server on the same port, with its data.
     pub fn restart(&mut self) {
         self.crash();
-        self.run();
+        self.spawn();
     }
 
     /// Restarts the server as a standby, and promotes it.
     pub fn fail_over(&mut self) {
         self.crash();
         std::fs::write(self.folder.join("data/standby.signal"), "").unwrap();
-        self.run();
+        self.spawn();
         assert_eq!(self.query("SELECT pg_promote()"), ["t"]);
     }
 
     /// Sends a signal to the server and its backend processes.
     pub fn signal_all(&self, signal: Signal) {
-        self.process.as_ref().unwrap().signal_family(signal);
+        self.process.as_ref().unwrap().signal_with_children(signal);
     }
 
     /// Requires password authentication for this user.
-    pub fn ask_for_password(&self, user: &str) {
-        self.begin_rules_with(&format!("host all {user} 127.0.0.1/32 scram-sha-256"));
+    pub fn require_password(&self, user: &str) {
+        self.prepend_hba_rule(&format!("host all {user} 127.0.0.1/32 scram-sha-256"));
     }
 
     /// Adds a rule to `pg_hba.conf` that takes precedence over all others.
-    pub fn begin_rules_with(&self, rule: &str) {
+    pub fn prepend_hba_rule(&self, rule: &str) {
         let file = self.folder.join("data/pg_hba.conf");
-        let rules = text_of(&file);
+        let rules = read_text(&file);
         std::fs::write(&file, format!("{rule}\n{rules}")).unwrap();
         self.query("SELECT pg_reload_conf()");
     }
@@ -143,29 +143,29 @@ impl PostgresServer {
 pub struct Pooler {
     _process: Process,
     port: u16,
-    _folder: Folder,
+    _folder: TempFolder,
 }
 
 impl Pooler {
     /// Starts PgBouncer in front of `server`.
     pub fn start(server: &PostgresServer) -> Pooler {
-        let (folder, port) = (Folder::new(), free_port());
+        let (folder, port) = (TempFolder::new(), free_port());
         let (file, users) = (folder.join("pgbouncer.ini"), folder.join("users"));
         std::fs::write(&users, "\"postgres\" \"\"\n").unwrap();
-        let rules = format!(
+        let config = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
              auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 3\nunix_socket_dir =\n",
             server.port(),
             users.display()
         );
-        std::fs::write(&file, rules).unwrap();
+        std::fs::write(&file, config).unwrap();
         let command = as_postgres(Path::new("pgbouncer"));
-        let words = [command.get_program()]
+        let args = [command.get_program()]
             .into_iter()
             .chain(command.get_args())
-            .map(|word| word.to_str().unwrap());
-        let words: Vec<&str> = words.chain([file.to_str().unwrap()]).collect();
-        let process = Process::start(&folder.join("log"), &words);
+            .map(|arg| arg.to_str().unwrap());
+        let args: Vec<&str> = args.chain([file.to_str().unwrap()]).collect();
+        let process = Process::start(&folder.join("log"), &args);
         wait_until("server did not start: pgbouncer", || {
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
         });
@@ -179,7 +179,7 @@ impl Pooler {
 }
 
 /// Debian keeps the server's programs out of `PATH`.
-fn program(name: &str) -> PathBuf {
+fn find_program(name: &str) -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = versions
         .map(|version| version.path().join("bin").join(name))

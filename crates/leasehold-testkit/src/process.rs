@@ -14,20 +14,20 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Runs a command, and kills it when the script's stdin closes.
-const KEEPER: &str = r#"log=$1; shift
+const RUN_SCRIPT: &str = r#"log=$1; shift
 "$@" > "$log" 2>&1 < /dev/null &
 echo $!
 read -r _
 kill -CONT $!; kill -QUIT $!; sleep 0.1; kill -KILL $!; wait"#;
 
 /// Removes a folder when the script's stdin closes.
-const CLEANER: &str = r#"echo; read -r _; sleep 0.3; rm -rf "$1""#;
+const CLEANUP_SCRIPT: &str = r#"echo; read -r _; sleep 0.3; rm -rf "$1""#;
 
 /// A shell whose script cleans up when this is dropped or the test process exits.
-struct Shell(Child);
+struct ShellGuard(Child);
 
-impl Shell {
-    fn run(script: &str, arguments: &[&str]) -> (Shell, String) {
+impl ShellGuard {
+    fn run(script: &str, arguments: &[&str]) -> (ShellGuard, String) {
         let mut shell = Command::new("sh");
         shell
             .args(["-c", script, "sh"])
@@ -38,11 +38,11 @@ impl Shell {
         let mut shell = shell.spawn().unwrap();
         let mut line = String::new();
         BufReader::new(shell.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        (Shell(shell), line)
+        (ShellGuard(shell), line)
     }
 }
 
-impl Drop for Shell {
+impl Drop for ShellGuard {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         let _ = self.0.wait();
@@ -51,15 +51,16 @@ impl Drop for Shell {
 
 /// A server process that is killed on drop.
 pub struct Process {
-    _keeper: Shell,
+    _shell: ShellGuard,
     pid: Pid,
 }
 
 impl Process {
     /// Starts `command`, with its output in the file `log`.
     pub fn start(log: &Path, command: &[&str]) -> Process {
-        let (keeper, pid) = Shell::run(KEEPER, &[&[log.to_str().unwrap()], command].concat());
-        Process { _keeper: keeper, pid: Pid::from_raw(pid.trim().parse().unwrap()).unwrap() }
+        let (shell, pid) =
+            ShellGuard::run(RUN_SCRIPT, &[&[log.to_str().unwrap()], command].concat());
+        Process { _shell: shell, pid: Pid::from_raw(pid.trim().parse().unwrap()).unwrap() }
     }
 
     /// Sends a signal to the server.
@@ -68,9 +69,9 @@ impl Process {
     }
 
     /// Sends a signal to the process and its children.
-    pub fn signal_family(&self, signal: Signal) {
+    pub fn signal_with_children(&self, signal: Signal) {
         let pid = self.pid.as_raw_nonzero();
-        let children = text_of(Path::new(&format!("/proc/{pid}/task/{pid}/children")));
+        let children = read_text(Path::new(&format!("/proc/{pid}/task/{pid}/children")));
         self.signal(signal);
         for child in children.split_ascii_whitespace() {
             // The child may have exited.
@@ -81,42 +82,42 @@ impl Process {
     /// True until the server has exited.
     pub fn is_running(&self) -> bool {
         // An exited process stays a zombie until the shell reaps it.
-        let stat = text_of(Path::new(&format!("/proc/{}/stat", self.pid.as_raw_nonzero())));
+        let stat = read_text(Path::new(&format!("/proc/{}/stat", self.pid.as_raw_nonzero())));
         stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'))
     }
 }
 
 /// A world-writable temporary folder that is removed on drop.
-pub struct Folder {
+pub struct TempFolder {
     path: PathBuf,
-    _cleaner: Shell,
+    _cleaner: ShellGuard,
 }
 
-impl Folder {
+impl TempFolder {
     /// Creates an empty folder.
-    pub fn new() -> Folder {
+    pub fn new() -> TempFolder {
         let path = tempfile::tempdir().unwrap().keep();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
-        let (cleaner, _) = Shell::run(CLEANER, &[path.to_str().unwrap()]);
-        Folder { path, _cleaner: cleaner }
+        let (cleaner, _) = ShellGuard::run(CLEANUP_SCRIPT, &[path.to_str().unwrap()]);
+        TempFolder { path, _cleaner: cleaner }
     }
 
     /// Creates a folder with the same content, owners and permissions.
-    pub fn copy(&self) -> Folder {
-        let copy = Folder::new();
+    pub fn copy(&self) -> TempFolder {
+        let copy = TempFolder::new();
         let copied = Command::new("cp").arg("-pR").arg(self.join(".")).arg(&*copy).status();
         assert!(copied.unwrap().success(), "cannot copy {}", self.display());
         copy
     }
 }
 
-impl Default for Folder {
-    fn default() -> Folder {
-        Folder::new()
+impl Default for TempFolder {
+    fn default() -> TempFolder {
+        TempFolder::new()
     }
 }
 
-impl Deref for Folder {
+impl Deref for TempFolder {
     type Target = Path;
 
     fn deref(&self) -> &Path {
@@ -130,7 +131,7 @@ impl Deref for Folder {
 /// test processes, even while its server is stopped.
 pub fn free_port() -> u16 {
     const PORTS: Range<u64> = 12_000..32_000;
-    const MOST_RESERVED: usize = 200;
+    const MAX_RESERVED: usize = 200;
     static RESERVED: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
     loop {
         let random = RandomState::new().hash_one(0);
@@ -139,7 +140,7 @@ pub fn free_port() -> u16 {
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             let mut reserved = RESERVED.lock().unwrap();
             reserved.push_front(reservation);
-            reserved.truncate(MOST_RESERVED);
+            reserved.truncate(MAX_RESERVED);
             return port;
         }
     }
@@ -147,20 +148,20 @@ pub fn free_port() -> u16 {
 
 /// Polls `condition` until it is true, and panics with `message` after 60 s. A slow check, such as
 /// one that runs a program, is polled less often, so that it leaves CPU time for the server.
-pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    const PAUSE: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(300);
-    let patience = Instant::now() + Duration::from_secs(60);
+pub fn wait_until(message: &str, mut condition: impl FnMut() -> bool) {
+    const INTERVAL: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(300);
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let began = Instant::now();
-        if is_so() {
+        let started = Instant::now();
+        if condition() {
             return;
         }
-        assert!(Instant::now() < patience, "{what}");
-        sleep((began.elapsed() * 10).clamp(PAUSE.start, PAUSE.end));
+        assert!(Instant::now() < deadline, "{message}");
+        sleep((started.elapsed() * 10).clamp(INTERVAL.start, INTERVAL.end));
     }
 }
 
 /// Returns the content of a file, or an empty string if it cannot be read.
-pub fn text_of(file: &Path) -> String {
+pub fn read_text(file: &Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }

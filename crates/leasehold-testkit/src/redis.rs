@@ -1,6 +1,6 @@
 //! A private Redis server.
 
-use crate::process::{free_port, text_of};
+use crate::process::{free_port, read_text};
 #[cfg(feature = "redis-client")]
 use redis::{Connection, FromRedisValue, RedisResult};
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,7 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const LOG: &str = "server.out";
+const LOG_FILE: &str = "server.out";
 
 /// A `redis-server`, or the program in `LEASEHOLD_REDIS_SERVER`, that is killed on drop.
 pub struct RedisServer {
@@ -21,7 +21,7 @@ pub struct RedisServer {
     port: u16,
     dir: PathBuf,
     options: Vec<String>,
-    temporary: Option<TempDir>,
+    temp_dir: Option<TempDir>,
 }
 
 impl RedisServer {
@@ -34,7 +34,7 @@ impl RedisServer {
     pub fn start_with(options: &[&str]) -> RedisServer {
         let dir = tempfile::tempdir().unwrap();
         let mut server = RedisServer::start_in(dir.path(), options);
-        server.temporary = Some(dir);
+        server.temp_dir = Some(dir);
         server
     }
 
@@ -46,12 +46,12 @@ impl RedisServer {
             let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
             let process = spawn(port, dir, &options);
             let mut server =
-                RedisServer { process, port, dir: dir.to_owned(), options, temporary: None };
-            if server.is_up() {
+                RedisServer { process, port, dir: dir.to_owned(), options, temp_dir: None };
+            if server.wait_until_up() {
                 return server;
             }
         }
-        panic!("server did not start: Redis with {options:?}: {}", text_of(&dir.join(LOG)));
+        panic!("server did not start: Redis with {options:?}: {}", read_text(&dir.join(LOG_FILE)));
     }
 
     /// Kills the server, as a crash would.
@@ -63,8 +63,8 @@ impl RedisServer {
     /// Restarts a killed server on the same port, with its data on disk.
     pub fn restart(&mut self) {
         self.process = spawn(self.port, &self.dir, &self.options);
-        let log = self.dir.join(LOG);
-        assert!(self.is_up(), "server did not start: Redis restart: {}", text_of(&log));
+        let log = self.dir.join(LOG_FILE);
+        assert!(self.wait_until_up(), "server did not start: Redis restart: {}", read_text(&log));
     }
 
     /// The server's port.
@@ -116,10 +116,10 @@ impl RedisServer {
         kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
 
-    fn is_up(&mut self) -> bool {
+    fn wait_until_up(&mut self) -> bool {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline && self.process.try_wait().unwrap().is_none() {
-            if self.answers() {
+            if self.responds() {
                 return true;
             }
             sleep(Duration::from_millis(5));
@@ -128,11 +128,11 @@ impl RedisServer {
     }
 
     /// True if this server responds on the port, and not another process that took the port first.
-    fn answers(&self) -> bool {
+    fn responds(&self) -> bool {
         self.send_inline("INFO server").is_ok_and(|reply| {
             // A server that requires a password or still loads its data is up as well.
-            let refuses = ["-NOAUTH", "-LOADING"].iter().any(|code| reply.starts_with(code));
-            refuses || reply.contains(&format!("process_id:{}\r\n", self.pid()))
+            let is_rejected = ["-NOAUTH", "-LOADING"].iter().any(|code| reply.starts_with(code));
+            is_rejected || reply.contains(&format!("process_id:{}\r\n", self.pid()))
         })
     }
 }
@@ -145,17 +145,17 @@ impl RedisServer {
     }
 
     /// Sends one command on a new connection.
-    pub fn query<T: FromRedisValue>(&self, words: &[&str]) -> T {
-        self.try_query(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    pub fn query<T: FromRedisValue>(&self, args: &[&str]) -> T {
+        self.try_query(args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
     }
 
     /// Sends one command on a new connection.
     ///
     /// # Errors
     /// Fails on an error reply or a closed connection, as when the server changes its role.
-    pub fn try_query<T: FromRedisValue>(&self, words: &[&str]) -> RedisResult<T> {
+    pub fn try_query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
         let mut connection = redis::Client::open(self.url())?.get_connection()?;
-        redis::cmd(words[0]).arg(&words[1..]).query(&mut connection)
+        redis::cmd(args[0]).arg(&args[1..]).query(&mut connection)
     }
 
     /// All keys, sorted.
@@ -183,7 +183,7 @@ impl Drop for RedisServer {
 
 fn spawn(port: u16, dir: &Path, options: &[String]) -> Child {
     let program = std::env::var("LEASEHOLD_REDIS_SERVER").unwrap_or_else(|_| "redis-server".into());
-    let log = File::options().create(true).append(true).open(dir.join(LOG)).unwrap();
+    let log = File::options().create(true).append(true).open(dir.join(LOG_FILE)).unwrap();
     Command::new(&program)
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"])
         .arg(dir)

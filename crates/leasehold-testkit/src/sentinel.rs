@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The name under which the sentinels monitor the primary.
-pub const NAME: &str = "orders";
+pub const PRIMARY_NAME: &str = "orders";
 
 /// Redis servers and the sentinels that watch them.
 pub struct Deployment {
@@ -22,11 +22,11 @@ pub struct Deployment {
 impl Deployment {
     /// Starts a primary with its replicas and sentinels. A server counts as down after 500 ms.
     pub fn start(replicas: usize) -> Deployment {
-        let at_once = ["--repl-diskless-sync-delay", "0"];
-        let mut servers = vec![RedisServer::start_with(&at_once)];
+        let no_sync_delay = ["--repl-diskless-sync-delay", "0"];
+        let mut servers = vec![RedisServer::start_with(&no_sync_delay)];
         for _ in 0..replicas {
             let primary = servers[0].port().to_string();
-            let options = [&at_once[..], &["--replicaof", "127.0.0.1", &primary]].concat();
+            let options = [&no_sync_delay[..], &["--replicaof", "127.0.0.1", &primary]].concat();
             servers.push(RedisServer::start_with(&options));
         }
         servers[1..].iter().for_each(wait_until_linked);
@@ -40,16 +40,16 @@ impl Deployment {
     pub fn url(&self) -> String {
         let hosts: Vec<String> =
             self.sentinels.iter().map(|sentinel| format!("127.0.0.1:{}", sentinel.port)).collect();
-        format!("redis+sentinel://{}/{NAME}", hosts.join(","))
+        format!("redis+sentinel://{}/{PRIMARY_NAME}", hosts.join(","))
     }
 
     /// Waits until the sentinels know each other and the replicas, so that they can fail over.
     fn wait_until_ready(&self) {
-        let until = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_secs(60);
         for sentinel in &self.sentinels {
-            let ready = || {
+            let is_ready = || {
                 let state: Vec<String> =
-                    sentinel.query(&["SENTINEL", "MASTER", NAME]).unwrap_or_default();
+                    sentinel.query(&["SENTINEL", "MASTER", PRIMARY_NAME]).unwrap_or_default();
                 let field = |name: &str| {
                     state
                         .chunks(2)
@@ -59,8 +59,8 @@ impl Deployment {
                 field("num-other-sentinels") == Some(self.sentinels.len() - 1)
                     && field("num-slaves") == Some(self.servers.len() - 1)
             };
-            while !ready() {
-                assert!(Instant::now() < until, "the sentinels did not find each other");
+            while !is_ready() {
+                assert!(Instant::now() < deadline, "the sentinels did not find each other");
                 sleep(Duration::from_millis(20));
             }
         }
@@ -72,22 +72,22 @@ impl Deployment {
             .sentinels
             .iter()
             .filter_map(|sentinel| {
-                let named: Vec<String> =
-                    sentinel.query(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?;
-                named.get(1)?.parse().ok()
+                let address: Vec<String> =
+                    sentinel.query(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", PRIMARY_NAME]).ok()?;
+                address.get(1)?.parse().ok()
             })
             .collect();
         ports.sort_unstable();
-        let most = ports.get(ports.len() / 2).copied()?;
-        (ports.iter().filter(|port| **port == most).count() > self.sentinels.len() / 2)
-            .then_some(most)
+        let median = ports.get(ports.len() / 2).copied()?;
+        (ports.iter().filter(|port| **port == median).count() > self.sentinels.len() / 2)
+            .then_some(median)
     }
 
     /// Waits until a majority of the sentinels reports a primary other than `old`.
     pub fn wait_for_switch(&self, old: u16) {
-        let until = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_secs(60);
         while self.primary().is_none_or(|port| port == old) {
-            assert!(Instant::now() < until, "the sentinels did not fail over");
+            assert!(Instant::now() < deadline, "the sentinels did not fail over");
             sleep(Duration::from_millis(5));
         }
     }
@@ -123,9 +123,9 @@ impl Sentinel {
             let file = directory.path().join("sentinel.conf");
             let text = format!(
                 "port {port}\nbind 127.0.0.1\ndir {}\n\
-                sentinel monitor {NAME} 127.0.0.1 {primary} 2\n\
-                sentinel down-after-milliseconds {NAME} 500\n\
-                sentinel failover-timeout {NAME} 3000\n",
+                sentinel monitor {PRIMARY_NAME} 127.0.0.1 {primary} 2\n\
+                sentinel down-after-milliseconds {PRIMARY_NAME} 500\n\
+                sentinel failover-timeout {PRIMARY_NAME} 3000\n",
                 directory.path().display()
             );
             fs::write(&file, text).unwrap();
@@ -138,9 +138,9 @@ impl Sentinel {
                 .spawn()
                 .expect("redis-server is installed");
             let mut sentinel = Sentinel { process, port, _directory: directory };
-            let until = Instant::now() + Duration::from_secs(20);
-            while sentinel.process.try_wait().unwrap().is_none() && Instant::now() < until {
-                if sentinel.query::<Vec<String>>(&["SENTINEL", "MASTER", NAME]).is_ok() {
+            let deadline = Instant::now() + Duration::from_secs(20);
+            while sentinel.process.try_wait().unwrap().is_none() && Instant::now() < deadline {
+                if sentinel.query::<Vec<String>>(&["SENTINEL", "MASTER", PRIMARY_NAME]).is_ok() {
                     return sentinel;
                 }
                 sleep(Duration::from_millis(5));
@@ -153,11 +153,11 @@ impl Sentinel {
     ///
     /// # Errors
     /// Fails on an error reply, or if there is no reply within a second.
-    pub fn query<T: redis::FromRedisValue>(&self, words: &[&str]) -> redis::RedisResult<T> {
+    pub fn query<T: redis::FromRedisValue>(&self, args: &[&str]) -> redis::RedisResult<T> {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}", self.port))?;
         let mut connection = client.get_connection_with_timeout(Duration::from_secs(1))?;
         connection.set_read_timeout(Some(Duration::from_secs(1)))?;
-        redis::cmd(words[0]).arg(&words[1..]).query(&mut connection)
+        redis::cmd(args[0]).arg(&args[1..]).query(&mut connection)
     }
 
     /// Pauses the sentinel without closing its connections.

@@ -3,14 +3,14 @@
 use std::io::Write;
 
 /// Precedes the name of a skipped test and the reason.
-pub const MARK: &str = "test skipped: ";
+pub const LINE_PREFIX: &str = "test skipped: ";
 
 /// Reports the current test as skipped. The test should then return.
 ///
 /// The harness counts it as passed. `cargo xtask test` counts it as skipped, and in CI as failed.
 pub fn because(reason: &str) {
     let thread = std::thread::current();
-    let line = format!("{MARK}{}: {reason}\n", thread.name().unwrap_or("a test"));
+    let line = format!("{LINE_PREFIX}{}: {reason}\n", thread.name().unwrap_or("a test"));
     // The harness would capture `println!`.
     std::io::stdout().write_all(line.as_bytes()).unwrap();
 }

@@ -1,6 +1,6 @@
 //! A private ZooKeeper server, or several that form an ensemble.
 
-use crate::process::{Folder, Process, free_port, text_of, wait_until};
+use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ const JARS: [&str; 4] =
 pub struct ZookeeperServer {
     process: Option<Process>,
     port: u16,
-    folder: Folder,
+    folder: TempFolder,
 }
 
 impl ZookeeperServer {
@@ -32,37 +32,37 @@ impl ZookeeperServer {
     /// Starts several servers that elect a leader.
     pub fn ensemble(members: usize, settings: &str) -> Vec<ZookeeperServer> {
         let ports: Vec<u16> = (0..members * 3).map(|_| free_port()).collect();
-        let member =
+        let member_line =
             |n: usize| format!("server.{n}=127.0.0.1:{}:{}\n", ports[3 * n + 1], ports[3 * n + 2]);
-        let all: String =
-            if members == 1 { String::new() } else { (0..members).map(member).collect() };
-        let new = |n: usize| {
-            let (folder, port) = (Folder::new(), ports[3 * n]);
+        let quorum: String =
+            if members == 1 { String::new() } else { (0..members).map(member_line).collect() };
+        let new_member = |n: usize| {
+            let (folder, port) = (TempFolder::new(), ports[3 * n]);
             let data = folder.join("data");
             std::fs::create_dir(&data).unwrap();
             std::fs::write(data.join("myid"), n.to_string()).unwrap();
-            let fast = "tickTime=500\ninitLimit=20\nsyncLimit=4\nforceSync=no\nmaxClientCnxns=0\nadmin.enableServer=false\n";
-            let own = format!(
+            let base = "tickTime=500\ninitLimit=20\nsyncLimit=4\nforceSync=no\nmaxClientCnxns=0\nadmin.enableServer=false\n";
+            let local = format!(
                 "dataDir={}\nclientPort={port}\nclientPortAddress=127.0.0.1\n",
                 data.display()
             );
-            let text = format!("{fast}4lw.commands.whitelist=*\n{own}{all}{settings}\n");
+            let text = format!("{base}4lw.commands.whitelist=*\n{local}{quorum}{settings}\n");
             std::fs::write(folder.join("settings"), text).unwrap();
             ZookeeperServer { process: None, port, folder }
         };
-        let mut servers: Vec<ZookeeperServer> = (0..members).map(new).collect();
-        servers.iter_mut().for_each(ZookeeperServer::run);
-        servers.iter().for_each(ZookeeperServer::wait);
+        let mut servers: Vec<ZookeeperServer> = (0..members).map(new_member).collect();
+        servers.iter_mut().for_each(ZookeeperServer::spawn);
+        servers.iter().for_each(ZookeeperServer::wait_until_ready);
         servers
     }
 
     /// Restarts the server with its data.
     pub fn restart(&mut self) {
-        self.run();
-        self.wait();
+        self.spawn();
+        self.wait_until_ready();
     }
 
-    fn run(&mut self) {
+    fn spawn(&mut self) {
         self.process = None;
         let settings = self.folder.join("settings").display().to_string();
         let jars = JARS.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
@@ -72,13 +72,13 @@ impl ZookeeperServer {
         self.process = Some(Process::start(&self.folder.join("log"), &command));
     }
 
-    fn wait(&self) {
+    fn wait_until_ready(&self) {
         wait_until("server did not start: ZooKeeper", || {
             let process = self.process.as_ref().unwrap();
             assert!(
                 process.is_running(),
                 "ZooKeeper exited: {}",
-                text_of(&self.folder.join("log"))
+                read_text(&self.folder.join("log"))
             );
             self.status().contains("Mode: ")
         });
@@ -135,9 +135,9 @@ impl ZookeeperServer {
     }
 
     /// Sends one request in a new session. Returns the reply without its header.
-    fn request(&self, operation: i32, path: &str, rest: &[u8]) -> Vec<u8> {
+    fn request(&self, opcode: i32, path: &str, payload: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        let mut ask = |message: &[u8]| {
+        let mut rpc = |message: &[u8]| {
             stream.write_all(&[&(message.len() as i32).to_be_bytes(), message].concat()).unwrap();
             let mut length = [0; 4];
             stream.read_exact(&mut length).unwrap();
@@ -146,21 +146,21 @@ impl ZookeeperServer {
             reply
         };
         // Open a session with a timeout of 10 s.
-        ask(&[&[0; 12][..], &10_000_i32.to_be_bytes(), &[0; 8], &16_i32.to_be_bytes(), &[0; 17]]
+        rpc(&[&[0; 12][..], &10_000_i32.to_be_bytes(), &[0; 8], &16_i32.to_be_bytes(), &[0; 17]]
             .concat());
         // Authenticate as the only user that the tests have.
-        let bytes = |text: &str| [&(text.len() as i32).to_be_bytes(), text.as_bytes()].concat();
-        ask(&[
+        let encode = |text: &str| [&(text.len() as i32).to_be_bytes(), text.as_bytes()].concat();
+        rpc(&[
             &(-4_i32).to_be_bytes()[..],
             &100_i32.to_be_bytes(),
             &[0; 4],
-            &bytes("digest"),
-            &bytes("app:right"),
+            &encode("digest"),
+            &encode("app:right"),
         ]
         .concat());
         let length = (path.len() as i32).to_be_bytes();
         let reply =
-            ask(&[&1_i32.to_be_bytes(), &operation.to_be_bytes(), &length, path.as_bytes(), rest]
+            rpc(&[&1_i32.to_be_bytes(), &opcode.to_be_bytes(), &length, path.as_bytes(), payload]
                 .concat());
         reply[16..].to_vec()
     }

@@ -95,7 +95,7 @@ pub fn ignored_until_long(lines: &[String]) -> Vec<&str> {
 
 /// Returns the name and the reason of each test that called [`skip::because`].
 pub fn skips(lines: &[String]) -> Vec<(&str, &str)> {
-    lines.iter().filter_map(|line| line.split_once(skip::MARK)?.1.split_once(": ")).collect()
+    lines.iter().filter_map(|line| line.split_once(skip::LINE_PREFIX)?.1.split_once(": ")).collect()
 }
 
 /// The prefix of a fixture's panic message when its server did not start.

@@ -6,7 +6,7 @@ use crate::stats::{percentile, spread};
 use crate::thresholds::Check;
 use crate::{Error, Options, table};
 use leasehold::Client;
-use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
+use leasehold_testkit::crowd::{self, Cycle, contend, textbook_redlock};
 use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ pub fn measure_distance(_: &mut Server, options: &Options) -> Result<Section, Er
 fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Result<f64, Error> {
     let mut servers =
         (0..count).map(|_| Server::start()).collect::<Result<Vec<Server>, Error>>()?;
-    let proxies: Vec<Proxy> = servers.iter().map(|server| Proxy::to(server.port())).collect();
+    let proxies: Vec<Proxy> = servers.iter().map(|server| Proxy::for_port(server.port())).collect();
     let hosts: Vec<String> =
         proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect();
     let scheme = if count == 1 { "redis" } else { "redlock" };
@@ -74,7 +74,7 @@ fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Re
         .build()?;
     runtime.block_on(async {
         let lock = Client::connect(&url).await?.mutex("a")?;
-        proxies.iter().for_each(|proxy| proxy.delay(ONE_WAY_DELAY));
+        proxies.iter().for_each(|proxy| proxy.set_delay(ONE_WAY_DELAY));
         lock.acquire().await?.release().await?;
         let minority = (count - 1) / 2;
         match failure {
@@ -110,7 +110,7 @@ pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error
         let hosts: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let url = format!("redlock://{}", hosts.join(","));
         let runs = (0..options.repeats()).map(|_| {
-            let published = contend((count, duration), |number| textbook(&ports, number));
+            let published = contend((count, duration), |number| textbook_redlock(&ports, number));
             (contend((count, duration), |_| our_client(&url)), published)
         });
         let runs: Vec<_> = runs.collect();

@@ -73,7 +73,7 @@ impl Fault {
 
 /// Runs all rounds, several at a time, cycling through the TTLs.
 fn in_rounds(test: impl Fn(&str) + Sync) {
-    let (next, rounds) = (AtomicUsize::new(0), usize::try_from(rounds::runs()).unwrap());
+    let (next, rounds) = (AtomicUsize::new(0), usize::try_from(rounds::run_count()).unwrap());
     let ttls = || ["1s", "2s", "3s"].iter().cycle().take(rounds);
     let work = || {
         while let Some(ttl) = ttls().nth(next.fetch_add(1, Ordering::Relaxed)) {

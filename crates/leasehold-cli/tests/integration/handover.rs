@@ -214,18 +214,18 @@ fn a_detach_cancels_a_resume_and_keeps_its_ticket() {
 fn the_release_of_a_resumed_lock_outlasts_an_outage_longer_than_its_ttl() {
     let place = Place::new();
     let server = crate::support::server::Server::start(&place, &[]);
-    let proxy = leasehold_testkit::proxy::Proxy::to(server.port());
+    let proxy = leasehold_testkit::proxy::Proxy::for_port(server.port());
     let mut first = Agent::start(&place, &server.url());
     let mut worker = Agent::start(&place, &proxy.url());
     let grant = first.acquire(json!({"name": "a", "ttl_ms": 3000}));
     let resumed = worker.resume(&first.detach(&grant, HOUR_MS));
-    proxy.refuse(true);
-    proxy.cut();
+    proxy.reject_connections(true);
+    proxy.reset_connections();
 
     worker.release(&resumed);
     std::thread::sleep(std::time::Duration::from_secs(4));
     assert!(!first.is_free("a"));
-    proxy.refuse(false);
+    proxy.reject_connections(false);
 
     until("the release", || first.is_free("a").then_some(()));
 }

@@ -128,7 +128,7 @@ fn etcd() {
     let server = EtcdServer::start();
     let reader = server.url().replace("//", "//app:right@");
     let writer = server.url().replace("//", "//root:secret@");
-    server.protect("leasehold/");
+    server.enable_auth("leasehold/");
     let as_root = |words: &str| {
         server.ctl(&format!("--user root:secret {words}").split(' ').collect::<Vec<_>>())
     };

@@ -31,7 +31,7 @@ const TREE: &str = "
 /// Runs several rounds in parallel. Retries a round for which `fault` returns false: on a busy
 /// machine, a holder may lose its lock too early.
 fn side_by_side(fault: impl Fn(u64) -> bool + Copy + Send + 'static) {
-    leasehold_testkit::rounds::side_by_side(move |run| {
+    leasehold_testkit::rounds::run_concurrently(move |run| {
         assert!((0..8).any(|_| fault(run)), "round {run} lost its lock too early every time")
     });
 }
@@ -74,7 +74,7 @@ impl<S> Scene<S> {
     fn on(place: Place, store: Store<S>, user: &str, run: u64) -> Scene<S> {
         let Store { server, url, port } = store;
         let (proxy, name, ttl) =
-            (Proxy::to(port), format!("a{run}"), leasehold_testkit::rounds::ttl(run));
+            (Proxy::for_port(port), format!("a{run}"), leasehold_testkit::rounds::ttl(run));
         let through_proxy = url
             .replace(&format!(":{port}"), &format!(":{}", proxy.port()))
             .replace("//", &format!("//{user}"));
@@ -221,8 +221,8 @@ fn the_connection_is_black_holed() {
 fn the_connection_is_cut() {
     side_by_side(|run| {
         let cut = |scene: &mut Scene| {
-            scene.proxy.refuse(true);
-            scene.proxy.cut();
+            scene.proxy.reject_connections(true);
+            scene.proxy.reset_connections();
         };
         Scene::new(run).play(cut, Scene::holder_says_lost)
     });

@@ -1,17 +1,17 @@
 //! Checks a run against the guarantees in `docs/reference/guarantees.md`.
 
+mod data_loss;
 mod health;
 mod leases;
 mod limits;
 mod liveness;
-mod losses;
 mod order;
 pub(crate) mod safety;
 
 pub(crate) use health::is_fast_enough;
 
+use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Attempt, History, HoldRecord};
-use crate::promise::{Promise, Violation};
 use crate::scene::Scene;
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-const NEVER: Duration = Duration::from_secs(1_000_000);
+const MAX_TIME: Duration = Duration::from_secs(1_000_000);
 
 /// The time and description of a violation, or `None` if the check passes.
 type Breach = Option<(Duration, String)>;
@@ -30,51 +30,51 @@ type Period = Range<Duration>;
 struct Checker<'a> {
     scene: &'a Scene,
     history: &'a History,
-    heartbeat: Duration,
+    min_heartbeat: Duration,
     end_of_quarantine: OnceCell<Duration>,
 }
 
 /// Checks a finished run. The checks in [`safety`] have already reported their violations.
-pub(crate) fn finished_run(scene: &Scene, history: &History) -> Vec<Violation> {
-    let run = Checker::new(scene, history);
+pub(crate) fn find_violations(scene: &Scene, history: &History) -> Vec<Violation> {
+    let checker = Checker::new(scene, history);
     let mut violations = Vec::new();
-    let mut report = |job: usize, promise, breach: Breach| {
-        let violation = |(at, what)| Violation { promise, at, details: format!("#{job} {what}") };
+    let mut report = |job: usize, guarantee, breach: Breach| {
+        let violation = |(at, text)| Violation { guarantee, at, details: format!("#{job} {text}") };
         violations.extend(breach.map(violation));
     };
-    let is_fast_enough = is_fast_enough(scene);
+    let checks_liveness = is_fast_enough(scene);
     for hold in &history.holds {
-        report(hold.job, Promise::MinHold, run.granted_during_min_hold(hold));
-        report(hold.job, Promise::LockDelay, run.granted_during_lock_delay(hold));
-        report(hold.job, Promise::MaxHold, run.held_too_long(hold));
-        report(hold.job, Promise::LoweredLimit, run.exceeded_lowered_limit(hold));
-        report(hold.job, Promise::ExpiryIsFinal, run.renewed_after_expiry(hold));
-        if is_fast_enough {
-            report(hold.job, Promise::MaxHold, run.ended_too_early(hold));
-            report(hold.job, Promise::Revocation, run.outlived_revocation(hold));
-            report(hold.job, Promise::DataLossIsNoticed, run.outlived_flush(hold));
-            report(hold.job, Promise::HolderKeepsLock, run.lost_detached_lock(hold));
-            report(hold.job, Promise::ArrivalOrder, run.overtook(hold));
-            report(hold.job, Promise::BoundedOvertaking, run.was_passed_on_too_late(hold));
+        report(hold.job, Guarantee::MinHold, checker.check_min_hold(hold));
+        report(hold.job, Guarantee::LockDelay, checker.check_lock_delay(hold));
+        report(hold.job, Guarantee::MaxHold, checker.check_max_hold(hold));
+        report(hold.job, Guarantee::LoweredLimit, checker.check_lowered_limit(hold));
+        report(hold.job, Guarantee::ExpiryIsFinal, checker.check_expiry_is_final(hold));
+        if checks_liveness {
+            report(hold.job, Guarantee::MaxHold, checker.check_early_expiry(hold));
+            report(hold.job, Guarantee::Revocation, checker.check_revocation(hold));
+            report(hold.job, Guarantee::DataLossIsNoticed, checker.check_flush_is_noticed(hold));
+            report(hold.job, Guarantee::HolderKeepsLock, checker.check_detached_hold(hold));
+            report(hold.job, Guarantee::ArrivalOrder, checker.check_arrival_order(hold));
+            report(hold.job, Guarantee::BoundedOvertaking, checker.check_overtaking(hold));
         }
     }
-    for (job, attempt) in history.attempts.iter().enumerate().filter(|_| is_fast_enough) {
-        report(job, Promise::HolderKeepsLock, run.lost_lock(attempt));
-        report(job, Promise::HolderSurvivesOutage, run.lost_lock_in_short_outage(attempt));
-        report(job, Promise::LockIsFreeInTime, run.refused_free_lock(attempt));
-        report(job, Promise::LockIsFreeInTime, run.waited_for_free_lock(attempt));
-        report(job, Promise::RaisedLimit, run.waited_despite_raised_limit(attempt));
-        report(job, Promise::AcquireSucceeds, run.failed(attempt));
-        report(job, Promise::WaiterIsServed, run.never_finished(attempt));
-        report(job, Promise::Cost, run.sent_too_much(attempt));
+    for (job, attempt) in history.attempts.iter().enumerate().filter(|_| checks_liveness) {
+        report(job, Guarantee::HolderKeepsLock, checker.check_keeps_lock(attempt));
+        report(job, Guarantee::HolderSurvivesOutage, checker.check_survives_outage(attempt));
+        report(job, Guarantee::LockIsFreeInTime, checker.check_busy_outcome(attempt));
+        report(job, Guarantee::LockIsFreeInTime, checker.check_hand_off_time(attempt));
+        report(job, Guarantee::RaisedLimit, checker.check_raised_limit(attempt));
+        report(job, Guarantee::AcquireSucceeds, checker.check_acquire_succeeds(attempt));
+        report(job, Guarantee::WaiterIsServed, checker.check_finishes(attempt));
+        report(job, Guarantee::Cost, checker.check_request_count(attempt));
     }
     violations
 }
 
 impl Checker<'_> {
     fn new<'a>(scene: &'a Scene, history: &'a History) -> Checker<'a> {
-        let heartbeat = health::heartbeats(scene).min().unwrap_or(NEVER);
-        Checker { scene, history, heartbeat, end_of_quarantine: OnceCell::new() }
+        let min_heartbeat = health::heartbeats(scene).min().unwrap_or(MAX_TIME);
+        Checker { scene, history, min_heartbeat, end_of_quarantine: OnceCell::new() }
     }
 
     fn attempt(&self, hold: &HoldRecord) -> &Attempt {
@@ -83,25 +83,25 @@ impl Checker<'_> {
 
     /// When a hold was released, was lost or reached its last deadline, whichever came first.
     fn held_until(&self, hold: &HoldRecord) -> Duration {
-        let Attempt { released, lost, .. } = self.attempt(hold);
-        [*released, lost.map(|(at, _)| at)].into_iter().flatten().fold(hold.deadline, Duration::min)
+        let Attempt { released, loss, .. } = self.attempt(hold);
+        [*released, loss.map(|(at, _)| at)].into_iter().flatten().fold(hold.deadline, Duration::min)
     }
 
-    fn rivals<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Attempt> {
+    fn contenders<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Attempt> {
         let others = self.history.attempts.iter().filter(move |it| !std::ptr::eq(*it, attempt));
-        others.filter(|other| other.job.meets(&attempt.job))
+        others.filter(|other| other.job.contends_with(&attempt.job))
     }
 
-    fn crash(&self, attempt: &Attempt) -> Option<Duration> {
+    fn crash_time(&self, attempt: &Attempt) -> Option<Duration> {
         // The release of a dropped guard or a withdrawn claim continues in the background.
-        let is_cut_short =
-            |crash: &Duration| attempt.finished.is_none_or(|at| *crash < at + self.heartbeat);
-        self.history.crashes[attempt.job.host].filter(is_cut_short)
+        let interrupts =
+            |crash: &Duration| attempt.finished.is_none_or(|at| *crash < at + self.min_heartbeat);
+        self.history.crashes[attempt.job.host].filter(interrupts)
     }
 
-    fn wait(&self, attempt: &Attempt) -> Option<Period> {
-        let answered = attempt.answer.as_ref().map(|(at, _)| *at);
-        Some(attempt.began?..answered.or(self.crash(attempt)).unwrap_or(self.history.end))
+    fn wait_period(&self, attempt: &Attempt) -> Option<Period> {
+        let returned = attempt.outcome.as_ref().map(|(at, _)| *at);
+        Some(attempt.started?..returned.or(self.crash_time(attempt)).unwrap_or(self.history.end))
     }
 }
 

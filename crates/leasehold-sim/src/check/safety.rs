@@ -1,9 +1,9 @@
 //! Safety checks, which compare each grant with the current guards and apply under every fault.
 
-use super::{Checker, Promise, Violation};
+use super::{Checker, Guarantee, Violation};
 use crate::executor::{self, now};
 use crate::history::{self, HoldRecord};
-use crate::scene::{LockKind, NAMES, Scene, StoreKind, lock_index};
+use crate::scene::{LOCK_NAMES, LockKind, Scene, StoreKind, lock_index};
 use crate::{network, redis};
 use leasehold::{Guard, Instant};
 use std::cell::RefCell;
@@ -39,45 +39,45 @@ pub(crate) fn finish() -> Vec<Guard> {
     holds.into_iter().filter_map(|hold| hold.guard).collect()
 }
 
-pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
+pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     let (host, kind) = (scene.jobs[job].host, scene.jobs[job].kind);
     // A process that was paused may receive a guard that has expired.
     if guard.remaining().is_zero() {
         return;
     }
-    let name = lock_index(guard.resource().as_str());
-    let (claim, deadline) = (guard.claim(), executor::true_time(host, guard.deadline()));
-    let requested = history::with(|history| history.requested(scene, job, name, claim));
+    let lock = lock_index(guard.resource().as_str());
+    let (claim, deadline) = (guard.claim(), executor::to_true_time(host, guard.deadline()));
+    let requested = history::with(|history| history.earliest_request(scene, job, lock, claim));
     let (token, granted) = (guard.token(), now());
     let record =
-        HoldRecord { job, name, claim, token, requested, granted, deadline, detached: None };
+        HoldRecord { job, lock, claim, token, requested, granted, deadline, detached: None };
     history::with(|history| history.holds.push(record));
     if scene.jobs[job].options.is_durable && !redis::is_replicated(guard.resource().as_str(), claim)
     {
-        report(Promise::Durability, format!("#{job} holds a lock that no replica has"));
+        report(Guarantee::Durability, format!("#{job} holds a lock that no replica has"));
     }
     check_token(scene, PastGrant { record, is_exclusive: kind.is_exclusive() });
     HOLDS.with_borrow_mut(|holds| {
         let guard = Some(guard.clone());
         holds.push(OpenHold { record, host, kind, guard, is_superseded: false });
         let capacity = history::with(|history| history.max_permits(scene, now()));
-        let on_name = holds.iter_mut().filter(|hold| hold.record.name == name);
-        let (mut held, expired): (Vec<_>, Vec<_>) = on_name.partition(|hold| hold.is_held());
+        let same_lock = holds.iter_mut().filter(|hold| hold.record.lock == lock);
+        let (mut held, expired): (Vec<_>, Vec<_>) = same_lock.partition(|hold| hold.is_held());
         held.retain(|OpenHold { record, .. }| {
-            !is_excused(scene, record.job, |run| run.may_be_stale(record, now()))
+            !is_excused(scene, record.job, |checker| checker.may_be_stale(record, now()))
         });
-        if !LockKind::fit(held.iter().map(|hold| hold.kind), capacity) {
+        if !LockKind::can_coexist(held.iter().map(|hold| hold.kind), capacity) {
             let jobs: Vec<_> =
                 held.iter().map(|it| format!("#{} {:?}", it.record.job, it.kind)).collect();
-            report(Promise::Exclusion, format!("{} hold at once", jobs.join(", ")));
+            report(Guarantee::Exclusion, format!("{} hold at once", jobs.join(", ")));
         }
-        let conflicts = |old| !LockKind::fit([old, kind].into_iter(), capacity);
+        let conflicts = |old| !LockKind::can_coexist([old, kind].into_iter(), capacity);
         for old in expired.into_iter().filter(|old| conflicts(old.kind)) {
             old.is_superseded = true;
-            if executor::resumes(old.host) < now() && old.guard.is_some() && !old.is_notified() {
+            if executor::resumes_at(old.host) < now() && old.guard.is_some() && !old.is_notified() {
                 let details =
                     format!("#{job} holds before #{} was notified of its loss", old.record.job);
-                report(Promise::LossComesFirst, details);
+                report(Guarantee::LossComesFirst, details);
             }
         }
     });
@@ -93,64 +93,66 @@ pub(crate) fn check_lease(job: usize, scene: &Scene, guard: &Guard) {
         }
         _ => None,
     };
-    let deadline = executor::true_time(scene.jobs[job].host, guard.deadline());
-    let is_forgotten = |run: &Checker| {
-        let mut own = run.history.holds.iter().filter(|it| (it.job, it.claim) == (job, claim));
-        own.any(|hold| run.may_be_forgotten(hold, now()))
+    let deadline = executor::to_true_time(scene.jobs[job].host, guard.deadline());
+    let is_erased = |checker: &Checker| {
+        let mut job_holds =
+            checker.history.holds.iter().filter(|it| (it.job, it.claim) == (job, claim));
+        job_holds.any(|hold| checker.may_be_erased(hold, now()))
     };
     let end = end.filter(|end| *end < deadline && !guard.remaining().is_zero());
-    if let Some(end) = end.filter(|_| !is_excused(scene, job, is_forgotten)) {
+    if let Some(end) = end.filter(|_| !is_excused(scene, job, is_erased)) {
         let details =
             format!("#{job} holds until {deadline:.3?}, and the store's lease ends at {end:.3?}");
-        report(Promise::StoreKeepsLease, details);
+        report(Guarantee::StoreKeepsLease, details);
     }
 }
 
 /// Checks the result of `Guard::run`.
-pub(crate) fn work_ended(job: usize, began: Duration, has_completed: bool) {
-    let (host, lost) = history::with(|it| (it.attempts[job].job.host, it.attempts[job].lost));
+pub(crate) fn on_work_end(job: usize, started: Duration, has_completed: bool) {
+    let (host, loss) = history::with(|it| (it.attempts[job].job.host, it.attempts[job].loss));
     let is_held = HOLDS.with_borrow(|holds| {
-        let own: Vec<_> = holds.iter().filter(|hold| hold.record.job == job).collect();
+        let job_holds: Vec<_> = holds.iter().filter(|hold| hold.record.job == job).collect();
         let is_held =
             |hold: &&OpenHold| hold.guard.as_ref().is_some_and(|it| !it.remaining().is_zero());
         let is_set = history::with(|it| it.attempts[job].job.kind == LockKind::Set);
-        let guards = if is_set { NAMES.len() } else { 1 };
-        own.len() == guards && own.iter().all(is_held)
+        let lock_count = if is_set { LOCK_NAMES.len() } else { 1 };
+        job_holds.len() == lock_count && job_holds.iter().all(is_held)
     });
-    let is_late = lost.is_some_and(|(at, _)| at.max(began).max(executor::resumes(host)) < now());
+    let is_late =
+        loss.is_some_and(|(at, _)| at.max(started).max(executor::resumes_at(host)) < now());
     if is_late || has_completed != is_held {
         let details =
-            format!("#{job} lost its lock at {lost:.3?}; its work completed: {has_completed}");
-        report(Promise::WorkIsCancelled, details);
+            format!("#{job} lost its lock at {loss:.3?}; its work completed: {has_completed}");
+        report(Guarantee::WorkIsCancelled, details);
     }
 }
 
-pub(crate) fn downgrade(job: usize) {
+pub(crate) fn on_downgrade(job: usize) {
     HOLDS.with_borrow_mut(|holds| {
-        let own = holds.iter_mut().filter(|hold| hold.record.job == job);
-        own.for_each(|it| it.kind = LockKind::Read);
+        let job_holds = holds.iter_mut().filter(|hold| hold.record.job == job);
+        job_holds.for_each(|it| it.kind = LockKind::Read);
     });
 }
 
 /// The job has given up its guard, but keeps the lock until the deadline.
-pub(crate) fn detach(job: usize, deadline: Instant) {
+pub(crate) fn on_detach(job: usize, deadline: Instant) {
     let hold = history::with(|history| {
         let record = history.holds.iter_mut().find(|hold| hold.job == job)?;
         let (host, kind) = (history.attempts[job].job.host, history.attempts[job].job.kind);
-        (record.deadline, record.detached) = (executor::true_time(host, deadline), Some(now()));
+        (record.deadline, record.detached) = (executor::to_true_time(host, deadline), Some(now()));
         Some(OpenHold { record: *record, host, kind, guard: None, is_superseded: false })
     });
     HOLDS.with_borrow_mut(|holds| holds.extend(hold));
 }
 
-pub(crate) fn release(job: usize) {
-    let ended: Vec<_> = HOLDS
+pub(crate) fn on_release(job: usize) {
+    let released: Vec<_> = HOLDS
         .with_borrow_mut(|holds| holds.extract_if(.., |hold| hold.record.job == job).collect());
-    ended.iter().for_each(OpenHold::record_deadline);
+    released.iter().for_each(OpenHold::record_deadline);
     let mut superseded =
-        ended.iter().filter(|hold| hold.is_superseded).flat_map(|hold| &hold.guard);
+        released.iter().filter(|hold| hold.is_superseded).flat_map(|hold| &hold.guard);
     if superseded.any(|guard| !guard.remaining().is_zero()) {
-        report(Promise::LossComesFirst, format!("#{job} holds again after its deadline"));
+        report(Guarantee::LossComesFirst, format!("#{job} holds again after its deadline"));
     }
 }
 
@@ -164,16 +166,16 @@ impl OpenHold {
     }
 
     fn is_notified(&self) -> bool {
-        history::with(|history| history.attempts[self.record.job].lost.is_some())
+        history::with(|history| history.attempts[self.record.job].loss.is_some())
     }
 
     fn record_deadline(&self) {
         let Some(guard) = &self.guard else { return };
-        let deadline = executor::true_time(self.host, guard.deadline());
+        let deadline = executor::to_true_time(self.host, guard.deadline());
         history::with(|history| {
-            let is_own =
-                |it: &&mut HoldRecord| (it.job, it.name) == (self.record.job, self.record.name);
-            let records = history.holds.iter_mut().filter(is_own);
+            let is_this_hold =
+                |it: &&mut HoldRecord| (it.job, it.lock) == (self.record.job, self.record.lock);
+            let records = history.holds.iter_mut().filter(is_this_hold);
             records.for_each(|it| it.deadline = deadline.max(it.granted));
         });
     }
@@ -187,27 +189,27 @@ fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) 
 
 fn check_token(scene: &Scene, grant: PastGrant) {
     use StoreKind::{Bucket, BucketWithoutTimes, Cluster, Redlock};
-    let has_one_order = !matches!(scene.store, Bucket | BucketWithoutTimes | Cluster | Redlock);
+    let has_global_order = !matches!(scene.store, Bucket | BucketWithoutTimes | Cluster | Redlock);
     let new = &grant.record;
-    let is_wrong = |PastGrant { record: old, is_exclusive }: &&PastGrant| {
-        let is_out_of_order = if old.name == new.name {
+    let is_violation = |PastGrant { record: old, is_exclusive }: &&PastGrant| {
+        let is_out_of_order = if old.lock == new.lock {
             // Holders that share a lock may receive their grants in any order.
             old.token == new.token || old.token > new.token && (*is_exclusive || grant.is_exclusive)
         } else {
-            has_one_order && old.granted < new.requested && old.token >= new.token
+            has_global_order && old.granted < new.requested && old.token >= new.token
         };
-        is_out_of_order && !is_excused(scene, new.job, |run| run.excuses_token(old, new))
+        is_out_of_order && !is_excused(scene, new.job, |checker| checker.excuses_token(old, new))
     };
     GRANTS.with_borrow_mut(|grants| {
-        if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_wrong) {
+        if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_violation) {
             let (job, earlier) = (new.job, old.job);
             let details = format!("#{job} has {} after #{earlier} had {}", new.token, old.token);
-            report(Promise::TokensRise, details);
+            report(Guarantee::TokensRise, details);
         }
         grants.push(grant);
     });
 }
 
-fn report(promise: Promise, details: String) {
-    history::with(|history| history.violations.push(Violation { promise, at: now(), details }));
+fn report(guarantee: Guarantee, details: String) {
+    history::with(|history| history.violations.push(Violation { guarantee, at: now(), details }));
 }

@@ -31,34 +31,36 @@ impl Slots {
 
 impl Deployment {
     /// Returns the error reply if the node does not serve these keys.
-    pub(super) fn redirect(&self, at: ServerId, keys: &[String], is_asking: bool) -> Option<Resp> {
+    pub(super) fn redirect(&self, id: ServerId, keys: &[String], is_asking: bool) -> Option<Resp> {
         let slots = self.slots.as_ref()?;
         let slot = slot_of(keys.first()?);
         if keys[1..].iter().any(|key| slot_of(key) != slot) {
             return Some(error("CROSSSLOT Keys in request don't hash to the same slot"));
         }
-        let server = self.server(at);
-        let serves = |shard| at.shard == shard && server.accepts_writes;
-        let to = |code, shard| {
+        let server = self.server(id);
+        let serves = |shard| id.shard == shard && server.accepts_writes;
+        let redirect_to = |code, shard| {
             Some(error(format_args!("{code} {slot} {}:6379", self.primary(shard).host())))
         };
         let missing =
             keys.iter().filter(|key| server.keys.get(key, wall_clock()).is_none()).count();
-        let split = || Some(error("TRYAGAIN Multiple keys request during rehashing of slot"));
+        let try_again = || Some(error("TRYAGAIN Multiple keys request during rehashing of slot"));
         let owner = slots.owner(slot);
         match slots.migrating.filter(|(migrating, _)| *migrating == slot) {
-            Some((_, target)) if serves(owner) && missing == keys.len() => to("ASK", target),
-            Some(_) if serves(owner) && missing > 0 => split(),
+            Some((_, target)) if serves(owner) && missing == keys.len() => {
+                redirect_to("ASK", target)
+            }
+            Some(_) if serves(owner) && missing > 0 => try_again(),
             Some((_, target)) if serves(target) && is_asking => {
-                split().filter(|_| keys.len() > 1 && missing > 0)
+                try_again().filter(|_| keys.len() > 1 && missing > 0)
             }
             _ if serves(owner) => None,
-            _ => to("MOVED", owner),
+            _ => redirect_to("MOVED", owner),
         }
     }
 
     /// The reply to `CLUSTER SLOTS`. A former primary still reports itself.
-    pub(super) fn slot_ranges(&self, at: ServerId, slots: &Slots) -> Resp {
+    pub(super) fn slot_ranges(&self, id: ServerId, slots: &Slots) -> Resp {
         let first_slots = (0..=SHARDS).map(|shard| (shard * SLOTS).div_ceil(SHARDS));
         let mut starts: Vec<usize> =
             slots.moved.keys().flat_map(|slot| [*slot, slot + 1]).chain(first_slots).collect();
@@ -66,8 +68,8 @@ impl Deployment {
         starts.dedup();
         let range = |bounds: &[usize]| {
             let shard = slots.owner(bounds[0]);
-            let is_own = at.shard == shard && self.server(at).accepts_writes;
-            let host = if is_own { at } else { self.primary(shard) }.host();
+            let is_self = id.shard == shard && self.server(id).accepts_writes;
+            let host = if is_self { id } else { self.primary(shard) }.host();
             let node = Resp::List(vec![bulk(&host), Resp::Int(6379), bulk(&host)]);
             Resp::List(vec![Resp::Int(bounds[0] as i64), Resp::Int(bounds[1] as i64 - 1), node])
         };

@@ -35,14 +35,14 @@ pub(super) struct Session {
 
 /// Connects a client's host to the server or sentinel with this name.
 pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>> {
-    let server = ServerId::of(name);
+    let server = ServerId::from_host(name);
     let route = Route { host, server: server.map(|server| server.shard) };
     // A separate task, because the library treats each wake-up as progress.
     let (sender, connected) = oneshot::channel();
     executor::spawn(None, async move {
         sleep(network::connect_time()).await;
         while !sender.is_closed() {
-            network::reachable(route).await;
+            network::wait_until_reachable(route).await;
             let result = match with(|it| server.map(|server| it.server(server).state)) {
                 Some(ServerState::Running) | None => Ok(accept(route, server)),
                 Some(ServerState::Killed) => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -92,7 +92,7 @@ async fn deliver_replies(
 ) {
     while let Some((arrival, bytes)) = replies.recv().await {
         sleep_until(arrival).await;
-        network::reachable(route).await;
+        network::wait_until_reachable(route).await;
         if writer.write_all(&bytes).await.is_err() {
             return;
         }
@@ -105,28 +105,29 @@ async fn serve(session: u64, route: Route, mut requests: UnboundedReceiver<Segme
     while let Some((arrival, bytes)) = requests.recv().await {
         sleep_until(arrival).await;
         // TCP retransmits after a partition, unless the client has closed the socket.
-        if network::reachable(route).await && requests.is_closed() {
+        if network::wait_until_reachable(route).await && requests.is_closed() {
             break;
         }
         input.extend(bytes);
-        while let Some(words) = take_command(&mut input) {
-            let waited = if words[0] == "WAIT" { Some(wait(session, &words).await) } else { None };
-            with(|deployment| deployment.reply(session, &words, waited));
+        while let Some(args) = take_command(&mut input) {
+            let wait_reply =
+                if args[0] == "WAIT" { Some(execute_wait(session, &args).await) } else { None };
+            with(|deployment| deployment.reply(session, &args, wait_reply));
         }
-        with(Deployment::flush);
+        with(Deployment::flush_replies);
     }
     with(|deployment| deployment.sessions.remove(&session));
 }
 
 /// Executes `WAIT replicas timeout`.
-async fn wait(session: u64, words: &[String]) -> Resp {
-    let number = |at: usize| words[at].parse::<u64>().expect("WAIT takes two numbers");
-    let (wanted, deadline) = (number(1), now() + Duration::from_millis(number(2)));
-    with(Deployment::flush);
+async fn execute_wait(session: u64, args: &[String]) -> Resp {
+    let number = |index: usize| args[index].parse::<u64>().expect("WAIT takes two numbers");
+    let (required, deadline) = (number(1), now() + Duration::from_millis(number(2)));
+    with(Deployment::flush_replies);
     loop {
-        let (replicas, arrival) = with(|it| it.replicas_for(session)).unwrap_or_default();
+        let (replicas, arrival) = with(|it| it.replication_status(session)).unwrap_or_default();
         let confirmed = if arrival <= now() { replicas as u64 } else { 0 };
-        if confirmed >= wanted || now() >= deadline {
+        if confirmed >= required || now() >= deadline {
             return Resp::Int(confirmed as i64);
         }
         sleep_until(if arrival > now() { arrival.min(deadline) } else { deadline }).await;
@@ -139,39 +140,39 @@ impl Deployment {
     }
 
     /// How many replicas follow the session's server, and when they have its last write.
-    fn replicas_for(&self, session: u64) -> Option<(usize, Duration)> {
+    fn replication_status(&self, session: u64) -> Option<(usize, Duration)> {
         let session = self.sessions.get(&session)?;
-        let (shard, index) = session.server.map(|at| (&self.shards[at.shard], at.index))?;
-        Some((shard.replicas_of(index), shard.arrival_of(session.offset)))
+        let (shard, index) = session.server.map(|id| (&self.shards[id.shard], id.index))?;
+        Some((shard.replica_count(index), shard.arrival_of(session.offset)))
     }
 
     /// Sends `reply`, or executes the command if there is none. Ignores closed connections.
-    fn reply(&mut self, session: u64, words: &[String], reply: Option<Resp>) {
+    fn reply(&mut self, session: u64, args: &[String], reply: Option<Resp>) {
         let Some(&Session { route, server, .. }) = self.sessions.get(&session) else { return };
-        let reply = reply.unwrap_or_else(|| self.execute(session, words));
+        let reply = reply.unwrap_or_else(|| self.execute(session, args));
         // The handshake and registry keys contain a control character.
-        let names_lock = super::keyspace::keys(words)
+        let is_lock_command = super::keyspace::keys(args)
             .first()
             .is_some_and(|key| !key.contains('\u{1}') || key.contains("gate"));
-        if names_lock || words[0] == "WAIT" {
-            history::count_request(route.host, &words[0]);
+        if is_lock_command || args[0] == "WAIT" {
+            history::count_request(route.host, &args[0]);
             history::trace(route.host, || {
                 let host = server.map(ServerId::host).unwrap_or_default();
-                format!("{host} {:?} -> {reply:?}", abbreviate(words))
+                format!("{host} {:?} -> {reply:?}", abbreviate(args))
             });
         }
-        self.queue(session, &reply);
+        self.queue_reply(session, &reply);
     }
 
-    pub(super) fn queue(&mut self, session: u64, value: &Resp) {
+    pub(super) fn queue_reply(&mut self, session: u64, value: &Resp) {
         value.encode(self.unsent.entry(session).or_default());
     }
 
     /// Sends all queued replies, in one segment per connection.
-    pub(super) fn flush(&mut self) {
+    pub(super) fn flush_replies(&mut self) {
         for (id, bytes) in std::mem::take(&mut self.unsent) {
             let Some(Session { route, to_client, .. }) = self.sessions.get(&id) else { continue };
-            if network::strikes(*route, FaultKind::LoseReplies) {
+            if network::is_hit_by(*route, FaultKind::LoseReplies) {
                 self.close(id, with_random(|random| random.percent(50)));
             } else {
                 let arrival = now() + network::latency(*route, FaultKind::DelayReplies);
@@ -189,19 +190,19 @@ impl Deployment {
     fn close(&mut self, id: u64, is_silent: bool) {
         let Some(Session { route, to_client, .. }) = self.sessions.remove(&id) else { return };
         let latency = network::latency(route, FaultKind::DelayReplies);
-        let noticed = now() + if is_silent { KEEPALIVE_TIMEOUT } else { latency };
-        let _ = to_client.send((noticed, Vec::new()));
+        let arrival = now() + if is_silent { KEEPALIVE_TIMEOUT } else { latency };
+        let _ = to_client.send((arrival, Vec::new()));
     }
 }
 
 /// Formats a command for the timeline. A script appears as its name, first key and arguments.
-fn abbreviate(words: &[String]) -> String {
-    let keys = super::keyspace::keys(words);
-    match words[0].as_str() {
+fn abbreviate(args: &[String]) -> String {
+    let keys = super::keyspace::keys(args);
+    match args[0].as_str() {
         "EVAL" | "EVALSHA" => {
-            let rest = keys.iter().take(1).chain(&words[3 + keys.len()..]);
-            rest.fold(super::scripts::name(&words[1]), |text, word| text + " " + word)
+            let rest = keys.iter().take(1).chain(&args[3 + keys.len()..]);
+            rest.fold(super::scripts::file_name(&args[1]), |text, arg| text + " " + arg)
         }
-        _ => words.join(" "),
+        _ => args.join(" "),
     }
 }

@@ -6,7 +6,7 @@ use super::shard::ServerState;
 use super::{Deployment, ServerId, lock_key, with};
 use crate::executor::{now, sleep, sleep_until, with_random};
 use crate::history;
-use crate::scene::{Fault, FaultKind, NAMES};
+use crate::scene::{Fault, FaultKind, LOCK_NAMES};
 use std::time::Duration;
 
 /// How long after a failover the failed primary returns as a replica.
@@ -17,71 +17,71 @@ const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(1);
 
 /// Injects a fault, unless its server is already down or a failover would leave no replica.
 pub(crate) async fn inject(fault: Fault) {
-    let (at, is_running, has_replicas) = with(|it| {
-        let at = it.primary(fault.server);
-        let is_running = it.server(at).state == ServerState::Running;
-        (at, is_running, it.shards[at.shard].replicas_of(at.index) > 1)
+    let (id, is_running, has_replicas) = with(|redis| {
+        let id = redis.primary(fault.server);
+        let is_running = redis.server(id).state == ServerState::Running;
+        (id, is_running, redis.shards[id.shard].replica_count(id.index) > 1)
     });
     match fault.kind {
         _ if !is_running => {}
-        FaultKind::ForgetScripts => with(|it| it.server_mut(at).scripts.clear()),
-        FaultKind::Flush => with(|it| it.flush_keys(at, fault)),
-        FaultKind::Restart | FaultKind::RestartEmpty => restart(at, fault).await,
+        FaultKind::ForgetScripts => with(|redis| redis.server_mut(id).scripts.clear()),
+        FaultKind::Flush => with(|redis| redis.flush_keys(id, fault)),
+        FaultKind::Restart | FaultKind::RestartEmpty => restart(id, fault).await,
         FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_replicas => {
-            fail_over(at, fault).await;
+            fail_over(id, fault).await;
         }
-        FaultKind::SplitBrain if has_replicas => split(at, fault).await,
+        FaultKind::SplitBrain if has_replicas => split_brain(id, fault).await,
         FaultKind::MigrateSlot => migrate(fault).await,
         _ => {}
     }
 }
 
-async fn restart(at: ServerId, fault: Fault) {
-    with(|it| it.stop(at, ServerState::Killed));
+async fn restart(id: ServerId, fault: Fault) {
+    with(|redis| redis.stop(id, ServerState::Killed));
     sleep_until(fault.until).await;
-    with(|it| {
+    with(|redis| {
         if fault.kind == FaultKind::RestartEmpty {
-            it.flush_keys(at, fault);
+            redis.flush_keys(id, fault);
         }
-        it.server_mut(at).state = ServerState::Running;
+        redis.server_mut(id).state = ServerState::Running;
     });
 }
 
 async fn fail_over(old: ServerId, fault: Fault) {
     let is_killed = fault.kind == FaultKind::PrimaryKilled;
     let state = if is_killed { ServerState::Killed } else { ServerState::Vanished };
-    with(|it| it.stop(old, state));
-    if with(|it| it.shards[old.shard].stop_replication()) {
-        history::lose_data(fault, fault.from..fault.until);
+    with(|redis| redis.stop(old, state));
+    if with(|redis| redis.shards[old.shard].stop_replication()) {
+        history::record_data_loss(fault, fault.from..fault.until);
     }
     sleep_until(fault.until).await;
     promote(old.shard).await;
     sleep(REJOIN_DELAY).await;
-    with(|it| it.demote(old));
+    with(|redis| redis.demote(old));
 }
 
-async fn split(old: ServerId, fault: Fault) {
-    with(|it| it.shards[old.shard].stop_replication());
-    history::lose_data(fault, fault.from..fault.until + MAX_ANNOUNCEMENT_DELAY);
+async fn split_brain(old: ServerId, fault: Fault) {
+    with(|redis| redis.shards[old.shard].stop_replication());
+    history::record_data_loss(fault, fault.from..fault.until + MAX_ANNOUNCEMENT_DELAY);
     promote(old.shard).await;
     sleep_until(fault.until).await;
-    with(|it| it.demote(old));
+    with(|redis| redis.demote(old));
 }
 
 async fn promote(shard: usize) {
-    with(|it| it.shards[shard].promote());
+    with(|redis| redis.shards[shard].promote());
     sleep(with_random(|random| random.up_to(MAX_ANNOUNCEMENT_DELAY))).await;
-    with(|it| {
-        it.publish(None, "+switch-master", "primary");
-        it.flush();
+    with(|redis| {
+        redis.publish(None, "+switch-master", "primary");
+        redis.flush_replies();
     });
 }
 
 /// Moves the slot of the first lock to the next shard, one key at a time.
 async fn migrate(fault: Fault) {
-    let slot = slot_of(&lock_key(NAMES[0]));
-    let Some((source, target)) = with(|it| {
-        let slots = it.slots.as_mut().filter(|slots| slots.migrating.is_none())?;
+    let slot = slot_of(&lock_key(LOCK_NAMES[0]));
+    let Some((source, target)) = with(|redis| {
+        let slots = redis.slots.as_mut().filter(|slots| slots.migrating.is_none())?;
         let source = slots.owner(slot);
         slots.migrating = Some((slot, (source + 1) % SHARDS));
         Some((source, (source + 1) % SHARDS))
@@ -90,40 +90,40 @@ async fn migrate(fault: Fault) {
     };
     for _ in 0..4 {
         sleep(with_random(|random| random.up_to((fault.until - fault.from) / 4))).await;
-        with(|it| it.move_key(slot, source, target));
+        with(|redis| redis.move_key(slot, source, target));
     }
     sleep_until(fault.until).await;
-    with(|it| {
-        while it.move_key(slot, source, target) {}
-        let slots = it.slots.as_mut().expect("only a Cluster migrates");
+    with(|redis| {
+        while redis.move_key(slot, source, target) {}
+        let slots = redis.slots.as_mut().expect("only a Cluster migrates");
         slots.moved.extend(slots.migrating.take());
     });
 }
 
 impl Deployment {
-    fn stop(&mut self, at: ServerId, state: ServerState) {
-        self.disconnect(at, state == ServerState::Vanished);
-        let server = self.server_mut(at);
-        (server.state, server.run) = (state, server.run + 1);
+    fn stop(&mut self, id: ServerId, state: ServerState) {
+        self.disconnect(id, state == ServerState::Vanished);
+        let server = self.server_mut(id);
+        (server.state, server.restarts) = (state, server.restarts + 1);
         server.scripts.clear();
     }
 
     /// Makes a former primary a replica. Sentinels also close its connections; a Cluster does not.
-    fn demote(&mut self, at: ServerId) {
+    fn demote(&mut self, id: ServerId) {
         if self.slots.is_none() {
-            self.disconnect(at, false);
+            self.disconnect(id, false);
         }
-        let server = self.server_mut(at);
+        let server = self.server_mut(id);
         (server.state, server.accepts_writes) = (ServerState::Running, false);
         server.keys = Keyspace::default();
     }
 
     /// Records a data loss only once all servers were flushed, since Redlock tolerates the rest.
-    fn flush_keys(&mut self, at: ServerId, cause: Fault) {
-        self.server_mut(at).keys = Keyspace::default();
-        self.flushed.insert(at.shard);
-        if self.flushed.len() == self.shards.len() {
-            history::lose_data(cause, now()..now());
+    fn flush_keys(&mut self, id: ServerId, cause: Fault) {
+        self.server_mut(id).keys = Keyspace::default();
+        self.flushed_shards.insert(id.shard);
+        if self.flushed_shards.len() == self.shards.len() {
+            history::record_data_loss(cause, now()..now());
         }
     }
 

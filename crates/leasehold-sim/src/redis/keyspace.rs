@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[rustfmt::skip]
-const WRITES: [&str; 16] = [
+const WRITE_COMMANDS: [&str; 16] = [
     "APPEND", "DEL", "DELEX", "HDEL", "HSET", "INCR", "INCRBY", "LREM", "PERSIST", "PEXPIRE",
     "PEXPIREAT", "RPUSH", "SET", "ZADD", "ZREM", "ZREMRANGEBYSCORE",
 ];
-const READS: [&str; 12] = [
+const READ_COMMANDS: [&str; 12] = [
     "EXISTS", "GET", "HEXISTS", "HGET", "HGETALL", "HLEN", "HMGET", "LINDEX", "LRANGE", "PTTL",
     "ZRANGE", "ZSCORE",
 ];
@@ -33,18 +33,18 @@ pub(super) enum Data {
     SortedSet(BTreeMap<String, i64>),
 }
 
-type Executed = Result<Resp, Resp>;
+type RespResult = Result<Resp, Resp>;
 
 pub(super) fn is_write(command: &str) -> bool {
-    WRITES.contains(&command)
+    WRITE_COMMANDS.contains(&command)
 }
 
 /// Returns the keys of a command, or the declared keys of a script.
-pub(super) fn keys(words: &[String]) -> &[String] {
-    let keys = match words[0].as_str() {
-        "EVAL" | "EVALSHA" => words.get(2).and_then(|it| words[3..].get(..it.parse().ok()?)),
-        "DEL" | "EXISTS" => words.get(1..),
-        name if is_write(name) || READS.contains(&name) => words.get(1..2),
+pub(super) fn keys(command: &[String]) -> &[String] {
+    let keys = match command[0].as_str() {
+        "EVAL" | "EVALSHA" => command.get(2).and_then(|it| command[3..].get(..it.parse().ok()?)),
+        "DEL" | "EXISTS" => command.get(1..),
+        name if is_write(name) || READ_COMMANDS.contains(&name) => command.get(1..2),
         _ => None,
     };
     keys.unwrap_or_default()
@@ -64,8 +64,8 @@ impl Keyspace {
         };
     }
 
-    pub(super) fn execute(&mut self, words: &[String], now: Duration) -> Resp {
-        let (name, keys) = (words[0].as_str(), keys(words));
+    pub(super) fn execute(&mut self, command: &[String], now: Duration) -> Resp {
+        let (name, keys) = (command[0].as_str(), keys(command));
         for key in keys {
             if self.get(key, now).is_none() {
                 self.0.remove(key);
@@ -78,8 +78,8 @@ impl Keyspace {
             ("EXISTS", _) => count(keys.iter().filter(|key| self.0.contains_key(*key)).count()),
             (_, [key]) => {
                 let mut entry = self.0.remove(key);
-                let arguments: Vec<&str> = words[2..].iter().map(String::as_str).collect();
-                let reply = on_key(name, &arguments, &mut entry, now.as_millis() as i64);
+                let args: Vec<&str> = command[2..].iter().map(String::as_str).collect();
+                let reply = exec_key(name, &args, &mut entry, now.as_millis() as i64);
                 self.put(key, entry.filter(|entry| !entry.data.is_empty()));
                 reply.unwrap_or_else(|error| error)
             }
@@ -100,11 +100,11 @@ impl Data {
     }
 }
 
-fn on_key(name: &str, arguments: &[&str], entry: &mut Option<Entry>, now_ms: i64) -> Executed {
-    let empty = match (name, arguments) {
+fn exec_key(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64) -> RespResult {
+    let empty = match (name, args) {
         ("SET", [value, options @ ..]) => return set(entry, value, options, now_ms),
         ("PTTL" | "PERSIST" | "PEXPIRE" | "PEXPIREAT", _) => {
-            return on_expiry(name, arguments, entry, now_ms);
+            return exec_expiry(name, args, entry, now_ms);
         }
         ("GET", _) if entry.is_none() => return Ok(Resp::Nil),
         ("DELEX", ["IFEQ", value]) => {
@@ -122,14 +122,14 @@ fn on_key(name: &str, arguments: &[&str], entry: &mut Option<Entry>, now_ms: i64
         data if std::mem::discriminant(data) != kind => {
             Err(error("WRONGTYPE Operation against a key holding the wrong kind of value"))
         }
-        Data::Text(text) => on_text(name, arguments, text),
-        Data::List(list) => on_list(name, arguments, list),
-        Data::Hash(hash) => on_hash(name, arguments, hash),
-        Data::SortedSet(set) => on_sorted_set(name, arguments, set),
+        Data::Text(text) => exec_string(name, args, text),
+        Data::List(list) => exec_list(name, args, list),
+        Data::Hash(hash) => exec_hash(name, args, hash),
+        Data::SortedSet(set) => exec_sorted_set(name, args, set),
     }
 }
 
-fn set(entry: &mut Option<Entry>, value: &str, options: &[&str], now_ms: i64) -> Executed {
+fn set(entry: &mut Option<Entry>, value: &str, options: &[&str], now_ms: i64) -> RespResult {
     let is_conditional = options.first() == Some(&"NX");
     let positive = |text| match integer(text)? {
         ms @ 1.. => Ok(ms),
@@ -149,11 +149,11 @@ fn set(entry: &mut Option<Entry>, value: &str, options: &[&str], now_ms: i64) ->
     Ok(ok())
 }
 
-fn on_expiry(name: &str, arguments: &[&str], entry: &mut Option<Entry>, now_ms: i64) -> Executed {
-    let at = match (name, arguments) {
+fn exec_expiry(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64) -> RespResult {
+    let at = match (name, args) {
         ("PTTL", []) => {
-            let left = entry.as_ref().map(|it| it.expires_ms.map_or(-1, |at| at - now_ms));
-            return Ok(Resp::Int(left.unwrap_or(-2)));
+            let ttl = entry.as_ref().map(|it| it.expires_ms.map_or(-1, |at| at - now_ms));
+            return Ok(Resp::Int(ttl.unwrap_or(-2)));
         }
         ("PERSIST", []) => {
             let had_expiry = entry.as_mut().and_then(|entry| entry.expires_ms.take()).is_some();
@@ -168,15 +168,15 @@ fn on_expiry(name: &str, arguments: &[&str], entry: &mut Option<Entry>, now_ms: 
     Ok(Resp::Int(existed.into()))
 }
 
-fn on_text(name: &str, arguments: &[&str], text: &mut String) -> Executed {
-    let increment = match (name, arguments) {
+fn exec_string(name: &str, args: &[&str], text: &mut String) -> RespResult {
+    let increment = match (name, args) {
         ("GET", []) => return Ok(bulk(text)),
-        ("APPEND", [more]) => {
-            text.push_str(more);
+        ("APPEND", [suffix]) => {
+            text.push_str(suffix);
             return Ok(Resp::Int(text.len() as i64));
         }
         ("INCR", []) => 1,
-        ("INCRBY", [by]) => integer(by)?,
+        ("INCRBY", [amount]) => integer(amount)?,
         _ => return Err(syntax_error()),
     };
     let sum = integer(text)?.checked_add(increment).ok_or_else(|| error("ERR overflow"))?;
@@ -184,25 +184,25 @@ fn on_text(name: &str, arguments: &[&str], text: &mut String) -> Executed {
     Ok(Resp::Int(sum))
 }
 
-fn on_list(name: &str, arguments: &[&str], list: &mut Vec<String>) -> Executed {
-    Ok(match (name, arguments) {
+fn exec_list(name: &str, args: &[&str], list: &mut Vec<String>) -> RespResult {
+    Ok(match (name, args) {
         ("RPUSH", [item]) => {
             list.push((*item).to_owned());
             Resp::Int(list.len() as i64)
         }
-        ("LINDEX", [at]) => range(list, at, at)?.first().map_or(Resp::Nil, bulk),
+        ("LINDEX", [index]) => range(list, index, index)?.first().map_or(Resp::Nil, bulk),
         ("LRANGE", [from, to]) => Resp::List(range(list, from, to)?.iter().map(bulk).collect()),
         ("LREM", ["1", item]) => {
-            let removed = list.iter().position(|it| it == item).map(|at| list.remove(at));
+            let removed = list.iter().position(|it| it == item).map(|index| list.remove(index));
             Resp::Int(removed.is_some().into())
         }
         _ => return Err(syntax_error()),
     })
 }
 
-fn on_hash(name: &str, arguments: &[&str], hash: &mut BTreeMap<String, String>) -> Executed {
+fn exec_hash(name: &str, args: &[&str], hash: &mut BTreeMap<String, String>) -> RespResult {
     let get = |field: &&str| hash.get(*field).map_or(Resp::Nil, bulk);
-    Ok(match (name, arguments) {
+    Ok(match (name, args) {
         ("HSET", pairs) if pairs.len() % 2 == 0 => {
             let old = pairs.chunks(2).map(|pair| hash.insert(pair[0].into(), pair[1].into()));
             Resp::Int(old.filter(Option::is_none).count() as i64)
@@ -217,9 +217,9 @@ fn on_hash(name: &str, arguments: &[&str], hash: &mut BTreeMap<String, String>) 
     })
 }
 
-fn on_sorted_set(name: &str, arguments: &[&str], set: &mut BTreeMap<String, i64>) -> Executed {
+fn exec_sorted_set(name: &str, args: &[&str], set: &mut BTreeMap<String, i64>) -> RespResult {
     let before = set.len();
-    match (name, arguments) {
+    match (name, args) {
         ("ZADD", [score, member]) => drop(set.insert((*member).to_owned(), integer(score)?)),
         ("ZADD", ["GT", score, member]) => {
             let score = integer(score)?;

@@ -12,7 +12,7 @@ mod shard;
 pub(crate) use connection::connect;
 pub(crate) use faults::inject;
 
-use crate::executor::{EPOCH, now};
+use crate::executor::{START_TIME, now};
 use crate::scene::{Scene, StoreKind};
 use crate::stores::lease_in_record;
 use cluster::{SHARDS, Slots, slot_of};
@@ -30,14 +30,14 @@ pub struct RedisModel(Keyspace);
 
 impl RedisModel {
     /// Executes a key command or an `EVAL` at the Unix time `time`. Returns the encoded reply.
-    pub fn execute(&mut self, words: &[String], time: Duration) -> Vec<u8> {
-        let mut execute = |words: &[String]| match words[0].as_str() {
+    pub fn execute(&mut self, args: &[String], time: Duration) -> Vec<u8> {
+        let mut execute = |args: &[String]| match args[0].as_str() {
             "PUBLISH" => resp::Resp::Int(0),
-            _ => self.0.execute(words, time),
+            _ => self.0.execute(args, time),
         };
-        let reply = match words[0].as_str() {
-            "EVAL" => scripts::run(&scripts::load(&words[1]), words, execute),
-            _ => execute(words),
+        let reply = match args[0].as_str() {
+            "EVAL" => scripts::run(&scripts::load(&args[1]), args, execute),
+            _ => execute(args),
         };
         let mut bytes = Vec::new();
         reply.encode(&mut bytes);
@@ -57,7 +57,7 @@ struct Deployment {
     sessions: BTreeMap<u64, Session>,
     /// Encoded replies and messages, by session.
     unsent: BTreeMap<u64, Vec<u8>>,
-    flushed: BTreeSet<usize>,
+    flushed_shards: BTreeSet<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ thread_local! {
 pub(crate) fn start(scene: &Scene) {
     let replicas = if scene.store.has_replicas() { 2 } else { 0 };
     DEPLOYMENT.set(Deployment {
-        shards: (0..shards(scene.store)).map(|_| Shard::new(replicas)).collect(),
+        shards: (0..shard_count(scene.store)).map(|_| Shard::new(replicas)).collect(),
         slots: (scene.store == StoreKind::Cluster).then(Slots::default),
         has_delex: scene.seed % 2 == 1,
         ..Deployment::default()
@@ -84,32 +84,32 @@ pub(crate) fn finish() {
     drop(DEPLOYMENT.take());
 }
 
-pub(crate) fn shards(store: StoreKind) -> usize {
+pub(crate) fn shard_count(store: StoreKind) -> usize {
     if matches!(store, StoreKind::Redlock | StoreKind::Cluster) { SHARDS } else { 1 }
 }
 
-pub(crate) fn first_shard_of(name: &str) -> usize {
+pub(crate) fn initial_shard(name: &str) -> usize {
     Slots::default().owner(slot_of(&lock_key(name)))
 }
 
 /// When a claim's lease expires on the primary. `None` if the claim holds no lock there.
 pub(crate) fn lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
-    with(|it| {
-        let mut primaries = it.shards.iter().map(|shard| &shard.servers[shard.primary]);
-        primaries.find_map(|server| lease_in(server.keys.0.get(&lock_key(name))?, claim))
+    with(|redis| {
+        let mut primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
+        primaries.find_map(|server| lease_in_entry(server.keys.0.get(&lock_key(name))?, claim))
     })
 }
 
 pub(crate) fn is_replicated(name: &str, claim: ClaimId) -> bool {
-    with(|it| {
+    with(|redis| {
         let mut entries =
-            it.shards.iter_mut().filter_map(|it| it.replicated().0.get(&lock_key(name)));
-        entries.any(|entry| lease_in(entry, claim).is_some())
+            redis.shards.iter_mut().filter_map(|it| it.sync_replicas().0.get(&lock_key(name)));
+        entries.any(|entry| lease_in_entry(entry, claim).is_some())
     })
 }
 
 /// Parses a lock's value, whose formats `queue.lua` and `record_create.lua` describe.
-fn lease_in(entry: &Entry, claim: ClaimId) -> Option<Duration> {
+fn lease_in_entry(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let Data::Text(value) = &entry.data else { return None };
     if let Some((header, record)) = value.strip_prefix('=').and_then(|it| it.split_once('\n')) {
         return lease_in_record(record, header.rsplit(' ').next()?.parse().ok()?, claim);
@@ -117,7 +117,7 @@ fn lease_in(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let (holder, delay_ms) = value.trim_start_matches('!').split_once('+')?;
     let end_ms = entry.expires_ms? + 1 - delay_ms.parse().unwrap_or(0);
     (holder == claim.to_string())
-        .then(|| Duration::from_millis(end_ms as u64).saturating_sub(EPOCH))
+        .then(|| Duration::from_millis(end_ms as u64).saturating_sub(START_TIME))
 }
 
 fn lock_key(name: &str) -> String {
@@ -125,11 +125,11 @@ fn lock_key(name: &str) -> String {
 }
 
 fn wall_clock() -> Duration {
-    EPOCH + now()
+    START_TIME + now()
 }
 
-fn with<T>(act: impl FnOnce(&mut Deployment) -> T) -> T {
-    DEPLOYMENT.with_borrow_mut(act)
+fn with<T>(f: impl FnOnce(&mut Deployment) -> T) -> T {
+    DEPLOYMENT.with_borrow_mut(f)
 }
 
 impl Deployment {
@@ -148,7 +148,7 @@ impl Deployment {
 
 impl ServerId {
     /// Parses a host name such as `redis-0-1.invalid`. Returns `None` for a sentinel.
-    fn of(host: &str) -> Option<ServerId> {
+    fn from_host(host: &str) -> Option<ServerId> {
         let (shard, index) =
             host.strip_prefix("redis-")?.strip_suffix(".invalid")?.split_once('-')?;
         Some(ServerId { shard: shard.parse().ok()?, index: index.parse().ok()? })

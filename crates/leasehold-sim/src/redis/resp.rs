@@ -45,20 +45,20 @@ impl Resp {
 
 /// Removes the first command from `input`. `None` if it has not arrived completely.
 pub(super) fn take_command(input: &mut Vec<u8>) -> Option<Vec<String>> {
-    let (count, mut at) = length(input, 0)?;
-    let mut words = Vec::with_capacity(count);
+    let (count, mut offset) = read_length(input, 0)?;
+    let mut args = Vec::with_capacity(count);
     for _ in 0..count {
-        let (size, start) = length(input, at)?;
-        at = start + size + 2;
-        let word = input.get(start..at)?[..size].to_vec();
-        words.push(String::from_utf8(word).expect("the library sends only text"));
+        let (size, start) = read_length(input, offset)?;
+        offset = start + size + 2;
+        let arg = input.get(start..offset)?[..size].to_vec();
+        args.push(String::from_utf8(arg).expect("the library sends only text"));
     }
-    input.drain(..at);
-    Some(words)
+    input.drain(..offset);
+    Some(args)
 }
 
 /// Reads a line such as `*3` or `$5`. Returns its number, and the offset of the next line.
-fn length(input: &[u8], at: usize) -> Option<(usize, usize)> {
-    let end = at + input.get(at..)?.iter().position(|byte| *byte == b'\n')?;
-    Some((str::from_utf8(&input[at + 1..end - 1]).ok()?.parse().ok()?, end + 1))
+fn read_length(input: &[u8], offset: usize) -> Option<(usize, usize)> {
+    let end = offset + input.get(offset..)?.iter().position(|byte| *byte == b'\n')?;
+    Some((str::from_utf8(&input[offset + 1..end - 1]).ok()?.parse().ok()?, end + 1))
 }

@@ -23,14 +23,14 @@ thread_local! {
 
 /// Compiles a script, and returns its SHA-1 digest.
 pub(super) fn load(source: &str) -> String {
-    INTERPRETER.with(|it| {
-        if let Some(digest) = it.digests.borrow().get(source) {
+    INTERPRETER.with(|this| {
+        if let Some(digest) = this.digests.borrow().get(source) {
             return digest.clone();
         }
         let digest = redis::Script::new(source).get_hash().to_owned();
-        let function = it.lua.load(source).into_function().expect("the script is valid Lua");
-        it.compiled.borrow_mut().insert(digest.clone(), function);
-        it.digests.borrow_mut().insert(source.to_owned(), digest.clone());
+        let function = this.lua.load(source).into_function().expect("the script is valid Lua");
+        this.compiled.borrow_mut().insert(digest.clone(), function);
+        this.digests.borrow_mut().insert(source.to_owned(), digest.clone());
         digest
     })
 }
@@ -38,26 +38,26 @@ pub(super) fn load(source: &str) -> String {
 /// Runs a loaded script. `args` is the whole `EVAL` or `EVALSHA` command.
 pub(super) fn run(
     digest: &str,
-    words: &[String],
+    args: &[String],
     mut execute: impl FnMut(&[String]) -> Resp,
 ) -> Resp {
-    let (keys, arguments) = words[3..].split_at(super::keyspace::keys(words).len());
-    let result = INTERPRETER.with(|it| {
-        let script = it.compiled.borrow()[digest].clone();
-        let table =
-            |texts: &[String]| it.lua.create_sequence_from(texts.iter().map(String::as_str));
-        it.lua.scope(|scope| {
+    let (keys, argv) = args[3..].split_at(super::keyspace::keys(args).len());
+    let result = INTERPRETER.with(|this| {
+        let script = this.compiled.borrow()[digest].clone();
+        let to_table =
+            |texts: &[String]| this.lua.create_sequence_from(texts.iter().map(String::as_str));
+        this.lua.scope(|scope| {
             let execute = scope.create_function_mut(|lua, values: MultiValue| {
-                let words: mlua::Result<Vec<String>> = values.iter().map(word).collect();
-                to_lua(lua, execute(&words?))
+                let args: mlua::Result<Vec<String>> = values.iter().map(to_argument).collect();
+                to_lua(lua, execute(&args?))
             })?;
-            from_lua(it.runner.call((script, execute, table(keys)?, table(arguments)?))?)
+            from_lua(this.runner.call((script, execute, to_table(keys)?, to_table(argv)?))?)
         })
     });
     result.expect("the runner catches the errors of scripts")
 }
 
-fn word(value: &Value) -> mlua::Result<String> {
+fn to_argument(value: &Value) -> mlua::Result<String> {
     match value {
         Value::Integer(number) => Ok(number.to_string()),
         Value::Number(number) => Ok(number.to_string()),
@@ -86,11 +86,11 @@ fn from_lua(value: Value) -> mlua::Result<Resp> {
         Value::Number(number) => Resp::Int(number as i64),
         Value::Boolean(true) => Resp::Int(1),
         Value::String(text) => bulk(text.to_string_lossy()),
-        Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
+        Value::Table(to_table) => match (to_table.raw_get("err")?, to_table.raw_get("ok")?) {
             (Some(error), _) => Resp::Error(error),
             (None, Some(status)) => Resp::Status(status),
             (None, None) => {
-                let items = table.sequence_values().map(|item| from_lua(item?));
+                let items = to_table.sequence_values().map(|item| from_lua(item?));
                 Resp::List(items.collect::<mlua::Result<_>>()?)
             }
         },
@@ -99,9 +99,9 @@ fn from_lua(value: Value) -> mlua::Result<Resp> {
 }
 
 /// The file name in the header of a loaded script, given its source or its digest.
-pub(super) fn name(script: &str) -> String {
-    INTERPRETER.with(|it| {
-        let digests = it.digests.borrow();
+pub(super) fn file_name(script: &str) -> String {
+    INTERPRETER.with(|this| {
+        let digests = this.digests.borrow();
         let found = digests.iter().find(|(_, digest)| *digest == script);
         let source = found.map_or(script, |(source, _)| source);
         let mut names =

@@ -12,7 +12,7 @@ pub(super) struct Shard {
     /// How many writes the primaries have sent to their replicas.
     pub(super) offset: u64,
     /// Shared by all replicas, since they have the same lag.
-    replicated: Keyspace,
+    replica_keys: Keyspace,
     in_transit: VecDeque<ReplicatedWrite>,
 }
 
@@ -20,7 +20,7 @@ pub(super) struct Shard {
 pub(super) struct Server {
     pub(super) keys: Keyspace,
     pub(super) scripts: BTreeSet<String>,
-    pub(super) run: u32,
+    pub(super) restarts: u32,
     pub(super) state: ServerState,
     /// A former primary accepts writes until it learns of the failover.
     pub(super) accepts_writes: bool,
@@ -38,7 +38,7 @@ pub(super) enum ServerState {
 
 /// The effect of one command or script.
 struct ReplicatedWrite {
-    arrives: Duration,
+    arrival: Duration,
     entries: Vec<(String, Option<Entry>)>,
 }
 
@@ -46,48 +46,48 @@ impl Shard {
     pub(super) fn new(replicas: usize) -> Shard {
         let server = |index| Server { accepts_writes: index == 0, ..Server::default() };
         let (servers, in_transit) = ((0..=replicas).map(server).collect(), VecDeque::new());
-        Shard { servers, primary: 0, offset: 0, replicated: Keyspace::default(), in_transit }
+        Shard { servers, primary: 0, offset: 0, replica_keys: Keyspace::default(), in_transit }
     }
 
-    pub(super) fn replicas_of(&self, server: usize) -> usize {
-        let follows = |it: &&Server| it.state == ServerState::Running && !it.accepts_writes;
-        if server == self.primary { self.servers.iter().filter(follows).count() } else { 0 }
+    pub(super) fn replica_count(&self, server: usize) -> usize {
+        let is_replica = |it: &&Server| it.state == ServerState::Running && !it.accepts_writes;
+        if server == self.primary { self.servers.iter().filter(is_replica).count() } else { 0 }
     }
 
     /// Sends the primary's current values of these keys to its replicas.
-    pub(super) fn replicate(&mut self, keys: Vec<String>, arrives: Duration) {
+    pub(super) fn replicate(&mut self, keys: Vec<String>, arrival: Duration) {
         let source = &self.servers[self.primary].keys;
         let entries = keys.into_iter().map(|key| (key.clone(), source.0.get(&key).cloned()));
-        let arrives = self.in_transit.back().map_or(arrives, |last| last.arrives.max(arrives));
-        self.in_transit.push_back(ReplicatedWrite { arrives, entries: entries.collect() });
+        let arrival = self.in_transit.back().map_or(arrival, |last| last.arrival.max(arrival));
+        self.in_transit.push_back(ReplicatedWrite { arrival, entries: entries.collect() });
         self.offset += 1;
     }
 
     /// Applies the writes that have arrived, and returns the replicas' keys.
-    pub(super) fn replicated(&mut self) -> &Keyspace {
-        while self.in_transit.front().is_some_and(|write| write.arrives <= now()) {
+    pub(super) fn sync_replicas(&mut self) -> &Keyspace {
+        while self.in_transit.front().is_some_and(|write| write.arrival <= now()) {
             let entries = self.in_transit.pop_front().into_iter().flat_map(|write| write.entries);
-            entries.for_each(|(key, entry)| self.replicated.put(&key, entry));
+            entries.for_each(|(key, entry)| self.replica_keys.put(&key, entry));
         }
-        &self.replicated
+        &self.replica_keys
     }
 
     /// When the write at this offset reaches the replicas.
     pub(super) fn arrival_of(&self, offset: u64) -> Duration {
         let write = self.in_transit.iter().rev().nth((self.offset - offset) as usize);
-        write.map_or(Duration::ZERO, |write| write.arrives)
+        write.map_or(Duration::ZERO, |write| write.arrival)
     }
 
     /// Disconnects the replicas from the primary. Returns true if a write was lost.
     pub(super) fn stop_replication(&mut self) -> bool {
-        self.replicated();
+        self.sync_replicas();
         !std::mem::take(&mut self.in_transit).is_empty()
     }
 
     pub(super) fn promote(&mut self) {
-        let follows = |it: &Server| it.state == ServerState::Running && !it.accepts_writes;
-        self.primary = self.servers.iter().position(follows).expect("a replica is running");
+        let is_replica = |it: &Server| it.state == ServerState::Running && !it.accepts_writes;
+        self.primary = self.servers.iter().position(is_replica).expect("a replica is running");
         let server = &mut self.servers[self.primary];
-        (server.keys, server.accepts_writes) = (self.replicated.clone(), true);
+        (server.keys, server.accepts_writes) = (self.replica_keys.clone(), true);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 pub(super) struct Bucket {
     /// False if responses lack `Last-Modified`.
-    has_times: bool,
+    has_mtime: bool,
     objects: BTreeMap<String, Object>,
     writes: Writes,
 }
@@ -18,30 +18,30 @@ struct Object {
 }
 
 impl Bucket {
-    pub(super) fn new(has_times: bool) -> Bucket {
-        Bucket { has_times, objects: BTreeMap::new(), writes: Writes::default() }
+    pub(super) fn new(has_mtime: bool) -> Bucket {
+        Bucket { has_mtime, objects: BTreeMap::new(), writes: Writes::default() }
     }
 
     fn read(&self, url: &str) -> NetworkResponse {
         let Some(object) = self.objects.get(url) else { return status(404) };
         let mut headers =
             vec![("etag", object.etag.clone()), ("content-length", object.body.len().to_string())];
-        headers.extend(self.has_times.then(|| ("last-modified", object.last_modified.clone())));
+        headers.extend(self.has_mtime.then(|| ("last-modified", object.last_modified.clone())));
         NetworkResponse { headers, ..ok(object.body.clone()) }
     }
 
     fn write(&mut self, request: &NetworkRequest) -> NetworkResponse {
         let etag = self.objects.get(&request.target).map(|object| &object.etag);
-        let holds = request.headers.iter().all(|(name, value)| match name.as_str() {
+        let is_match = request.headers.iter().all(|(name, value)| match name.as_str() {
             "if-match" => etag == Some(value),
             "if-none-match" => etag.is_none(),
             _ => true,
         });
         // The client's probes cause conflicts on purpose.
         if !request.target.contains("/.") {
-            self.writes.count(holds);
+            self.writes.count(is_match);
         }
-        if !holds {
+        if !is_match {
             return status(412);
         }
         let etag = format!("\"{}-{}\"", self.writes.total, crate::executor::now().as_nanos());

@@ -1,14 +1,14 @@
 //! Databases that execute the statements of the PostgreSQL store.
 
-use super::{DATABASE, Store, Subscriber, Writes, lease_in_record, ok, subscription};
-use crate::executor::{EPOCH, now};
+use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
+use crate::executor::{START_TIME, now};
 use leasehold::ClaimId;
 use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-const TOKENS: u64 = 16;
+const TOKENS_PER_WRITE: u64 = 16;
 
 const PAGE_SIZE: usize = 256;
 
@@ -63,7 +63,7 @@ impl Store for Databases {
             single => vec![database.execute(single)],
         };
         self.has_committed = database.version != version;
-        rows.iter_mut().for_each(|row| row.now = micros());
+        rows.iter_mut().for_each(|row| row.now = now_us());
         ok(serde_json::to_vec(&rows).expect("rows serialize to JSON"))
     }
 
@@ -72,7 +72,7 @@ impl Store for Databases {
     }
 
     fn writes(&self) -> Writes {
-        let sum = |part: fn(Writes) -> u64| self.by_url.values().map(|it| part(it.writes)).sum();
+        let sum = |field: fn(Writes) -> u64| self.by_url.values().map(|it| field(it.writes)).sum();
         Writes { total: sum(|writes| writes.total), conflicts: sum(|writes| writes.conflicts) }
     }
 
@@ -81,7 +81,7 @@ impl Store for Databases {
     }
 
     fn lease_end(&self, name: &str, claim: ClaimId) -> Option<Duration> {
-        let row = self.by_url.get(DATABASE)?.rows.get(name)?;
+        let row = self.by_url.get(DATABASE_URL)?.rows.get(name)?;
         lease_in_record(&row.text, row.time_base?, claim)
     }
 }
@@ -98,8 +98,8 @@ impl Database {
 
     fn execute(&mut self, statement: Statement) -> Row {
         let (name, outcome) = match statement {
-            Statement::Create { name, text, place } => {
-                let outcome = self.create(&name, text, &place);
+            Statement::Create { name, text, place: entry } => {
+                let outcome = self.create(&name, text, &entry);
                 (name, outcome)
             }
             Statement::Swap { name, row, valid_for, notifications } => {
@@ -117,25 +117,25 @@ impl Database {
         Row { outcome, ..row }
     }
 
-    fn create(&mut self, name: &str, text: String, place: &str) -> RowOutcome {
+    fn create(&mut self, name: &str, text: String, entry: &str) -> RowOutcome {
         let Some(row) = self.rows.get_mut(name).filter(|row| !row.text.is_empty()) else {
             self.writes.count(true);
             self.replace(Row { name: name.into(), text, ..Row::default() });
             return RowOutcome::Replaced;
         };
-        if place.is_empty() {
+        if entry.is_empty() {
             return RowOutcome::Unchanged;
         }
         self.writes.count(true);
-        self.version += TOKENS;
+        self.version += TOKENS_PER_WRITE;
         row.version = self.version;
-        row.text += &format!("+{} {place}", age(row));
+        row.text += &format!("+{} {entry}", age_us(row));
         RowOutcome::Appended
     }
 
     fn swap(&mut self, new: Row, valid_for: u64, messages: Vec<(u64, String, u64)>) -> RowOutcome {
         let Some(old) = self.rows.get(&new.name) else { return RowOutcome::Unchanged };
-        if !self.writes.count(old.version == new.version && age(old) < valid_for) {
+        if !self.writes.count(old.version == new.version && age_us(old) < valid_for) {
             return RowOutcome::Unchanged;
         }
         self.replace(new);
@@ -148,17 +148,17 @@ impl Database {
     }
 
     fn replace(&mut self, row: Row) {
-        self.version += TOKENS;
-        let time_base = row.time_base.or(Some(micros()));
+        self.version += TOKENS_PER_WRITE;
+        let time_base = row.time_base.or(Some(now_us()));
         let row = Row { version: self.version, token_base: self.version, time_base, ..row };
         self.rows.insert(row.name.clone(), row);
     }
 }
 
-fn age(row: &Row) -> u64 {
-    micros() - row.time_base.expect("a stored row has a time base")
+fn age_us(row: &Row) -> u64 {
+    now_us() - row.time_base.expect("a stored row has a time base")
 }
 
-fn micros() -> u64 {
-    (EPOCH + now()).as_micros() as u64
+fn now_us() -> u64 {
+    (START_TIME + now()).as_micros() as u64
 }

@@ -77,12 +77,12 @@ fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
 }
 
 impl Etcd {
-    fn remove_leases(&mut self, is_over: impl Fn(i64, Duration) -> bool) {
-        let (leases, keys) = (self.leases.len(), self.keys.len());
-        self.leases.retain(|id, expiry| !is_over(*id, *expiry));
-        if self.leases.len() < leases {
+    fn remove_leases(&mut self, should_remove: impl Fn(i64, Duration) -> bool) {
+        let (lease_count, key_count) = (self.leases.len(), self.keys.len());
+        self.leases.retain(|id, expiry| !should_remove(*id, *expiry));
+        if self.leases.len() < lease_count {
             self.keys.retain(|_, entry| entry.lease == 0 || self.leases.contains_key(&entry.lease));
-            self.revision += i64::from(self.keys.len() < keys);
+            self.revision += i64::from(self.keys.len() < key_count);
         }
     }
 
@@ -96,7 +96,7 @@ impl Etcd {
     }
 
     /// Clients compare `create_revision` only with zero, so `mod_revision` can stand in for it.
-    fn holds(&self, compare: &Compare) -> bool {
+    fn evaluate(&self, compare: &Compare) -> bool {
         let range = RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone() };
         let expected = compare.create_revision.or(compare.mod_revision).unwrap_or(0);
         let newest = self.range(&range).kvs.iter().map(|entry| entry.mod_revision).max();
@@ -108,15 +108,15 @@ impl Etcd {
     }
 
     fn transaction(&mut self, request: TxnRequest) -> NetworkResponse {
-        let succeeded = request.compare.iter().all(|compare| self.holds(compare));
+        let succeeded = request.compare.iter().all(|compare| self.evaluate(compare));
         let branch = if succeeded { request.success } else { request.failure };
         let operations: Vec<Operate> = branch.into_iter().filter_map(|it| it.operate).collect();
         let lacks_lease = |operation: &Operate| matches!(operation, Operate::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease));
         if operations.iter().any(lacks_lease) {
             return NetworkResponse { status: 404, ..ok("etcdserver: requested lease not found") };
         }
-        let writes = operations.iter().any(|operation| !matches!(operation, Operate::Range(_)));
-        self.revision += i64::from(self.writes.count(writes));
+        let has_writes = operations.iter().any(|operation| !matches!(operation, Operate::Range(_)));
+        self.revision += i64::from(self.writes.count(has_writes));
         let mut responses = Vec::new();
         for operation in operations {
             match operation {
@@ -124,8 +124,8 @@ impl Etcd {
                     responses.push(ResponseOp { range: Some(self.range(&range)) })
                 }
                 Operate::Put(put) => self.put(put),
-                Operate::Delete(it) => {
-                    self.keys.retain(|key, _| !is_within(key, &it.key, &it.range_end))
+                Operate::Delete(delete) => {
+                    self.keys.retain(|key, _| !is_within(key, &delete.key, &delete.range_end))
                 }
             }
         }

@@ -50,7 +50,7 @@ impl ApiServer {
     fn watch(&mut self, name: &str) -> NetworkResponse {
         let (watcher, response) = subscription();
         if let Some(lease) = self.leases.get(name) {
-            let _ = watcher.send(event("ADDED", &lease.to_string()));
+            let _ = watcher.send(encode_event("ADDED", &lease.to_string()));
         }
         self.watchers.push((name.to_owned(), watcher));
         response
@@ -70,7 +70,7 @@ impl ApiServer {
     }
 
     fn patch(&mut self, name: &str, patch: &Value, manager: &str) -> NetworkResponse {
-        let mut lease = match self.expecting(name, &patch["metadata"]["resourceVersion"]) {
+        let mut lease = match self.take_if_version(name, &patch["metadata"]["resourceVersion"]) {
             Ok(lease) => lease,
             Err(code) => return status(code),
         };
@@ -89,14 +89,14 @@ impl ApiServer {
     }
 
     fn delete(&mut self, name: &str, options: &Value) -> NetworkResponse {
-        match self.expecting(name, &options["preconditions"]["resourceVersion"]) {
+        match self.take_if_version(name, &options["preconditions"]["resourceVersion"]) {
             Ok(lease) => self.commit(name, lease, "DELETED"),
             Err(code) => status(code),
         }
     }
 
     /// Removes and returns a Lease if it has this version. Otherwise returns the error status.
-    fn expecting(&mut self, name: &str, version: &Value) -> Result<Value, u16> {
+    fn take_if_version(&mut self, name: &str, version: &Value) -> Result<Value, u16> {
         let found = self.leases.get(name).map(|it| it["metadata"]["resourceVersion"] == *version);
         if !self.writes.count(found == Some(true)) {
             return Err(if found.is_some() { 409 } else { 404 });
@@ -104,13 +104,14 @@ impl ApiServer {
         self.leases.remove(name).ok_or(404)
     }
 
-    fn commit(&mut self, name: &str, mut lease: Value, change: &str) -> NetworkResponse {
+    fn commit(&mut self, name: &str, mut lease: Value, kind: &str) -> NetworkResponse {
         self.resource_version += 1;
         lease["metadata"]["resourceVersion"] = self.resource_version.to_string().into();
         let text = lease.to_string();
-        self.watchers
-            .retain(|(watched, to)| watched != name || to.send(event(change, &text)).is_ok());
-        if change != "DELETED" {
+        self.watchers.retain(|(watched, sender)| {
+            watched != name || sender.send(encode_event(kind, &text)).is_ok()
+        });
+        if kind != "DELETED" {
             self.leases.insert(name.to_owned(), lease);
         }
         ok(text)
@@ -121,8 +122,8 @@ fn timestamp() -> Value {
     current_second().to_rfc3339_opts(SecondsFormat::Secs, true).into()
 }
 
-fn event(change: &str, lease: &str) -> Vec<u8> {
-    format!("{{\"type\":\"{change}\",\"object\":{lease}}}\n").into()
+fn encode_event(kind: &str, lease: &str) -> Vec<u8> {
+    format!("{{\"type\":\"{kind}\",\"object\":{lease}}}\n").into()
 }
 
 /// Applies a JSON merge patch (RFC 7386).

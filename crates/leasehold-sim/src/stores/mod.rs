@@ -5,7 +5,7 @@ mod database;
 mod etcd;
 mod kubernetes;
 
-use crate::executor::{EPOCH, now};
+use crate::executor::{START_TIME, now};
 use crate::scene::{Scene, StoreKind};
 use crate::writes::Writes;
 use chrono::{DateTime, Utc};
@@ -16,10 +16,10 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// The preferred store of a fallback pair.
-pub(crate) const FIRST_DATABASE: &str = "simulated://first";
+pub(crate) const FIRST_DATABASE_URL: &str = "simulated://first";
 
 /// A database that is used alone, or as the fallback.
-pub(crate) const DATABASE: &str = "simulated://database";
+pub(crate) const DATABASE_URL: &str = "simulated://database";
 
 /// The `max_ttl` in the URL of Redlock.
 pub(crate) const MAX_TTL: Duration = Duration::from_secs(90);
@@ -50,7 +50,7 @@ pub(crate) fn lease_in_record(text: &str, base_us: u64, claim: ClaimId) -> Optio
     let record = Record::read(text, Instant::from_nanos(base_us * 1000), 1).ok()?;
     // An earlier grant that never reached the client may still be in its `lock_delay`.
     let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
-    Some(Duration::from_nanos(hold.lease_end.as_nanos()).saturating_sub(EPOCH))
+    Some(Duration::from_nanos(hold.lease_end.as_nanos()).saturating_sub(START_TIME))
 }
 
 pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
@@ -69,8 +69,8 @@ pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
 
 pub(crate) fn url(kind: StoreKind) -> &'static str {
     match kind {
-        StoreKind::Database => DATABASE,
-        StoreKind::Fallback => FIRST_DATABASE,
+        StoreKind::Database => DATABASE_URL,
+        StoreKind::Fallback => FIRST_DATABASE_URL,
         StoreKind::Redis | StoreKind::RedisFallback => "redis://redis-0-0.invalid",
         StoreKind::Redlock => {
             "redlock://redis-0-0.invalid,redis-1-0.invalid,redis-2-0.invalid?max_ttl=90s"
@@ -109,5 +109,5 @@ pub(crate) fn date(seconds: u64) -> DateTime<Utc> {
 }
 
 fn current_second() -> DateTime<Utc> {
-    date((EPOCH + now()).as_secs())
+    date((START_TIME + now()).as_secs())
 }

@@ -4,12 +4,12 @@ use leasehold_sim::{Campaign, CrowdFigures, Scene, Size, StoreKind, run};
 use std::time::Duration;
 
 /// Every waiter is served, no holder loses its lock, and no hand-off takes over 10 s.
-fn served(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) -> CrowdFigures {
+fn check_crowd(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) -> CrowdFigures {
     let (round_trip, work) = (Duration::from_millis(round_trip_ms), Duration::from_secs(work_s));
 
     let history = run(&Scene::crowd(store, round_trip, waiters, work));
 
-    let figures = CrowdFigures::of(&history);
+    let figures = CrowdFigures::from_history(&history);
     assert_eq!(history.violations, [], "{figures:?}");
     assert_eq!((figures.granted, figures.lost), (waiters as usize + 1, 0), "{figures:?}");
     assert!(figures.longest_hand_off <= Duration::from_secs(10), "{figures:?}");
@@ -18,16 +18,16 @@ fn served(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) -> Cr
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn a_bucket_at_250_ms_copes_with_200_waiters() {
-    let figures = served(StoreKind::Bucket, 250, 200, 10);
+fn bucket_at_250_ms_serves_200_waiters() {
+    let figures = check_crowd(StoreKind::Bucket, 250, 200, 10);
 
     assert!(figures.conflicts <= 0.2, "{figures:?}");
 }
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn kubernetes_at_20_ms_copes_with_1000_waiters() {
-    let figures = served(StoreKind::Kubernetes, 20, 1000, 1);
+fn kubernetes_at_20_ms_serves_1000_waiters() {
+    let figures = check_crowd(StoreKind::Kubernetes, 20, 1000, 1);
 
     assert!(figures.conflicts <= 0.25, "{figures:?}");
 }
@@ -41,7 +41,7 @@ fn one_client_keeps_thousands_of_locks_with_slow_commits() {
 
         let history = run(&scene);
 
-        let figures = CrowdFigures::of(&history);
+        let figures = CrowdFigures::from_history(&history);
         assert_eq!(history.violations, []);
         assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
     }
@@ -50,19 +50,19 @@ fn one_client_keeps_thousands_of_locks_with_slow_commits() {
 /// Renewing all locks takes longer than the request timeout.
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn a_backlog_of_renewals_loses_no_lock() {
+fn renewal_backlog_loses_no_lock() {
     let scene = Scene::many_locks(2000, Duration::from_millis(1), Duration::from_millis(400));
 
     let history = run(&scene);
 
-    let figures = CrowdFigures::of(&history);
+    let figures = CrowdFigures::from_history(&history);
     assert_eq!(history.violations, []);
     assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
 }
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn random_crowds_never_break_a_promise() {
+fn random_crowds_violate_no_guarantee() {
     let campaign = Campaign { size: Size::Crowd, control: None };
 
     let failures = campaign.search(0..200);

@@ -23,28 +23,28 @@ const COMMANDS: &str = "GET K, SET K V, SET K V NX PX T, SET K V PX T, SET K V P
     ZREMRANGEBYSCORE K -inf (1, NOSUCHCOMMAND K";
 
 /// Scripts that test how replies and errors pass through Lua. `ARGV` is the command.
-const WRAPPERS: [&str; 3] = [
+const LUA_WRAPPERS: [&str; 3] = [
     "return redis.call(unpack(ARGV))",
     "return { type(redis.pcall(unpack(ARGV))), 2.9, true, false, 'a', nil, 'b' }",
     "for i, v in ipairs(ARGV) do ARGV[i] = tonumber(v) or v end return redis.pcall(unpack(ARGV))",
 ];
 
 #[test]
-fn the_simulated_redis_replies_as_a_real_one() {
+fn simulated_redis_replies_like_real_redis() {
     let server = RedisServer::start();
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
-    let command = prop_oneof![3 => key_command(now), 1 => shipped_script()];
+    let command = prop_oneof![3 => key_command(now), 1 => lock_script()];
     let config = ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() };
 
     let result = TestRunner::new(config).run(&prop::collection::vec(command, 1..200), |commands| {
         let (mut model, mut connection) = (RedisModel::default(), server.connection());
         server.query::<()>(&["FLUSHALL"]);
-        for words in commands {
-            let packed = redis::cmd(&words[0]).arg(&words[1..]).get_packed_command();
+        for args in commands {
+            let packed = redis::cmd(&args[0]).arg(&args[1..]).get_packed_command();
             let real = connection.req_packed_command(&packed).unwrap();
-            let simulated = redis::parse_redis_value(&model.execute(&words, now)).unwrap();
-            let is_unordered = words.iter().any(|word| word == "HGETALL");
-            prop_assert_eq!(text(simulated, is_unordered), text(real, is_unordered), "{:?}", words);
+            let simulated = redis::parse_redis_value(&model.execute(&args, now)).unwrap();
+            let sort = args.iter().any(|arg| arg == "HGETALL");
+            prop_assert_eq!(normalize(simulated, sort), normalize(real, sort), "{:?}", args);
         }
         Ok(())
     });
@@ -56,7 +56,7 @@ fn key_command(now: Duration) -> impl Strategy<Value = Vec<String>> {
     let templates: Vec<&str> = COMMANDS.split(", ").collect();
     let draws = prop::array::uniform6(0..60_i64);
     (select(templates), draws, 0..6_usize).prop_map(move |(template, draws, wrapper)| {
-        let word = |(word, draw): (&str, i64)| match word {
+        let token = |(token, draw): (&str, i64)| match token {
             // Most commands get a key of the matching type.
             "K" if draw < 50 => format!("{}{}", key_type(template), draw % 2),
             "K" => format!("{}0", ["text", "hash", "list", "set"][draw as usize % 4]),
@@ -64,10 +64,10 @@ fn key_command(now: Duration) -> impl Strategy<Value = Vec<String>> {
             "N" => (draw % 7 - 3).to_string(),
             "T" => ((draw % 5 - 1) * DAY_MS).to_string(),
             "A" => (now.as_millis() as i64 + [-1, 1, 2][draw as usize % 3] * DAY_MS).to_string(),
-            word => word.to_owned(),
+            literal => literal.to_owned(),
         };
-        let prefix = WRAPPERS.get(wrapper).into_iter().flat_map(|script| ["EVAL", script, "0"]);
-        prefix.map(String::from).chain(template.split(' ').zip(draws).map(word)).collect()
+        let prefix = LUA_WRAPPERS.get(wrapper).into_iter().flat_map(|script| ["EVAL", script, "0"]);
+        prefix.map(String::from).chain(template.split(' ').zip(draws).map(token)).collect()
     })
 }
 
@@ -80,7 +80,7 @@ fn key_type(template: &str) -> &'static str {
     }
 }
 
-fn shipped_script() -> impl Strategy<Value = Vec<String>> {
+fn lock_script() -> impl Strategy<Value = Vec<String>> {
     (0..8, 1..4_u64, 0..2_u32).prop_map(|(operation, number, days)| {
         let keys = Space::new("").unwrap().keys(&ResourceName::new("lock").unwrap());
         let (id, day) = (ClaimId::new(number, number), Duration::from_millis(DAY_MS as u64));
@@ -101,13 +101,13 @@ fn shipped_script() -> impl Strategy<Value = Vec<String>> {
 }
 
 /// Formats a reply, with TTLs rounded to days and errors reduced to their codes.
-fn text(reply: Value, is_unordered: bool) -> String {
+fn normalize(reply: Value, sort: bool) -> String {
     match reply {
         Value::Int(ms) if ms > DAY_MS / 2 => format!("{} days", (ms + DAY_MS / 2) / DAY_MS),
         Value::ServerError(error) => error.code().to_owned(),
         Value::Array(items) => {
-            let mut items: Vec<_> = items.into_iter().map(|item| text(item, false)).collect();
-            if is_unordered {
+            let mut items: Vec<_> = items.into_iter().map(|item| normalize(item, false)).collect();
+            if sort {
                 items.sort();
             }
             format!("{items:?}")

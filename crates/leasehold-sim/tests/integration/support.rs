@@ -3,7 +3,7 @@
 use leasehold_sim::{Campaign, History, Host, Job, LockKind, Scene, Size, Timeline, run};
 use std::time::Duration;
 
-pub const SMALL: Campaign = Campaign { size: Size::Small, control: None };
+pub const CAMPAIGN: Campaign = Campaign { size: Size::Small, control: None };
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const MS: Duration = Duration::from_millis(1);
 
@@ -19,7 +19,7 @@ pub fn mutex(at_s: u32, work_s: u32) -> Job {
     Job::new(LockKind::Mutex, SECOND * at_s, SECOND * work_s)
 }
 
-pub fn passing(scene: &Scene) -> History {
+pub fn run_checked(scene: &Scene) -> History {
     let history = run(scene);
     assert!(history.violations.is_empty(), "{}", Timeline(scene, &history));
     history

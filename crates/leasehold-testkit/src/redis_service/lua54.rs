@@ -1,6 +1,6 @@
 //! Runs Redis scripts on the system's `lua5.4`, and sends their commands to a real server.
 
-use super::resp::{Backend, Words, bulk_strings, encode, read_value};
+use super::resp::{Args, Backend, bulk_strings, encode, read_value};
 use std::io::{self, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
@@ -22,8 +22,8 @@ impl Interpreter {
     }
 
     /// Executes an `EVAL` command, and returns its encoded reply.
-    pub fn eval(&mut self, words: &Words, server: &Backend) -> io::Result<Vec<u8>> {
-        self.input.write_all(&encode(words))?;
+    pub fn eval(&mut self, args: &Args, server: &Backend) -> io::Result<Vec<u8>> {
+        self.input.write_all(&encode(args))?;
         loop {
             let mut command = bulk_strings(&read_value(&mut self.output)?)?;
             if command[0] == b"RETURN" {

@@ -4,7 +4,7 @@ mod lua54;
 mod resp;
 
 use crate::redis::RedisServer;
-use resp::{Backend, Words, bulk_strings, read_value};
+use resp::{Args, Backend, bulk_strings, read_value};
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufReader, Write};
@@ -35,7 +35,7 @@ pub enum Restriction {
 /// The error of [`Restriction::NotInScripts`].
 pub const REJECTION: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 
-const KEYLESS: [&str; 9] =
+const KEYLESS_COMMANDS: [&str; 9] =
     ["ACL", "CLIENT", "COMMAND", "CONFIG", "HELLO", "INFO", "SCRIPT", "SELECT", "SUBSCRIBE"];
 
 /// The mock service. Its servers are killed on drop.
@@ -134,35 +134,35 @@ impl State {
     /// Sends a whole pipeline before it reads the replies, which is much faster on a busy machine.
     fn execute(
         &mut self,
-        mut pipeline: Vec<Words>,
+        mut pipeline: Vec<Args>,
         restriction: Restriction,
         backends: &[Backend],
     ) -> io::Result<Vec<u8>> {
         let mut routes = Vec::new();
-        for words in &mut pipeline {
+        for args in &mut pipeline {
             if let (b"EVALSHA", Some(source)) =
-                (&*words[0], words.get(1).and_then(|it| self.sources.get(it)))
+                (&*args[0], args.get(1).and_then(|it| self.sources.get(it)))
             {
-                (words[0], words[1]) = (b"EVAL".to_vec(), source.clone());
+                (args[0], args[1]) = (b"EVAL".to_vec(), source.clone());
             }
             routes.push(match routes.last() {
                 Some(Route::Deferred) => Route::Deferred,
-                _ => route(words, restriction, backends)?,
+                _ => route(args, restriction, backends)?,
             });
         }
         let mut replies = Vec::new();
-        for (words, route) in pipeline.into_iter().zip(routes) {
-            let is_script = words[0] == b"EVAL";
+        for (args, route) in pipeline.into_iter().zip(routes) {
+            let is_script = args[0] == b"EVAL";
             let reply = match (route, &mut self.lua) {
                 (Route::Sent(backend), _) => backend.receive()?,
                 (Route::Rejected(text), _) => format!("-{text}\r\n").into_bytes(),
-                (Route::Deferred, Some(lua)) if is_script => lua.eval(&words, &backends[0])?,
-                (Route::Deferred, _) => backends[0].request(&words)?,
+                (Route::Deferred, Some(lua)) if is_script => lua.eval(&args, &backends[0])?,
+                (Route::Deferred, _) => backends[0].request(&args)?,
             };
-            if words[0] == b"SCRIPT" && reply.starts_with(b"$40\r\n") {
-                self.sources.insert(reply[5..45].to_vec(), words[2].clone());
+            if args[0] == b"SCRIPT" && reply.starts_with(b"$40\r\n") {
+                self.sources.insert(reply[5..45].to_vec(), args[2].clone());
             } else if is_script && !reply.starts_with(b"-") {
-                self.executed.insert(words[1].clone());
+                self.executed.insert(args[1].clone());
             }
             replies.extend(reply);
         }
@@ -171,13 +171,13 @@ impl State {
 }
 
 fn route<'a>(
-    words: &Words,
+    args: &Args,
     restriction: Restriction,
     backends: &'a [Backend],
 ) -> io::Result<Route<'a>> {
-    let name = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
-    let (is_keyless, keys) = (KEYLESS.contains(&&*name), keys_of(&name, words));
-    let (mut backend, mut sent) = (&backends[0], words.clone());
+    let name = String::from_utf8_lossy(&args[0]).to_ascii_uppercase();
+    let (is_keyless, keys) = (KEYLESS_COMMANDS.contains(&&*name), keys_of(&name, args));
+    let (mut backend, mut forwarded) = (&backends[0], args.clone());
     match restriction {
         Restriction::ClosesOnKeyless if is_keyless => return Err(io::ErrorKind::Unsupported.into()),
         Restriction::FirstKeyRouting { .. } if is_keyless => {
@@ -195,20 +195,20 @@ fn route<'a>(
             return Ok(Route::Rejected(text));
         }
         Restriction::NotInScripts(command) if name == "EVAL" => {
-            sent[1] = [rejecting(command).as_bytes(), &words[1]].concat();
+            forwarded[1] = [rejection_prelude(command).as_bytes(), &args[1]].concat();
         }
         Restriction::Lua54 if name == "EVAL" => return Ok(Route::Deferred),
         _ => {}
     }
-    backend.send(&sent).map(|()| Route::Sent(backend))
+    backend.send(&forwarded).map(|()| Route::Sent(backend))
 }
 
-fn keys_of<'a>(name: &str, words: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
+fn keys_of<'a>(name: &str, args: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
     if !name.starts_with("EVAL") {
-        return words.get(1..2).unwrap_or_default();
+        return args.get(1..2).unwrap_or_default();
     }
-    let count: usize = String::from_utf8_lossy(&words[2]).parse().unwrap();
-    &words[3..3 + count]
+    let count: usize = String::from_utf8_lossy(&args[2]).parse().unwrap();
+    &args[3..3 + count]
 }
 
 fn hash_tag(key: &[u8]) -> &[u8] {
@@ -217,7 +217,7 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 }
 
 /// Returns Lua code that makes a command fail in the script to which it is prepended.
-fn rejecting(command: &str) -> String {
+fn rejection_prelude(command: &str) -> String {
     format!(
         "local real, rejection = redis, {{ err = '{REJECTION}' }}
         local redis = setmetatable({{

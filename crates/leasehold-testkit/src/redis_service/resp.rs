@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
 /// A command name, followed by its arguments.
-pub type Words = Vec<Vec<u8>>;
+pub type Args = Vec<Vec<u8>>;
 
 /// One client's connection to a server. Pushed messages go straight to that client.
 pub struct Backend {
@@ -18,10 +18,10 @@ impl Backend {
     pub fn connect(port: u16, client: &TcpStream) -> io::Result<Backend> {
         let server = TcpStream::connect(("127.0.0.1", port))?;
         server.set_nodelay(true)?;
-        let (mut values, mut client) = (BufReader::new(server.try_clone()?), client.try_clone()?);
+        let (mut reader, mut client) = (BufReader::new(server.try_clone()?), client.try_clone()?);
         let (sender, replies) = channel();
         thread::spawn(move || {
-            while let Ok(value) = read_value(&mut values) {
+            while let Ok(value) = read_value(&mut reader) {
                 let is_message = value.starts_with(b">")
                     && !value[4..].starts_with(b"$9\r\nsubscribe")
                     && !value[4..].starts_with(b"$11\r\nunsubscribe");
@@ -37,13 +37,13 @@ impl Backend {
     }
 
     /// Sends a command, and returns its encoded reply.
-    pub fn request(&self, words: &Words) -> io::Result<Vec<u8>> {
-        self.send(words)?;
+    pub fn request(&self, args: &Args) -> io::Result<Vec<u8>> {
+        self.send(args)?;
         self.receive()
     }
 
-    pub fn send(&self, words: &Words) -> io::Result<()> {
-        (&self.server).write_all(&encode(words))
+    pub fn send(&self, args: &Args) -> io::Result<()> {
+        (&self.server).write_all(&encode(args))
     }
 
     pub fn receive(&self) -> io::Result<Vec<u8>> {
@@ -58,10 +58,10 @@ impl Drop for Backend {
     }
 }
 
-pub fn encode(words: &Words) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+pub fn encode(args: &Args) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
     }
     bytes
 }
@@ -89,14 +89,14 @@ pub fn read_value(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
 }
 
 /// Decodes an array of bulk strings.
-pub fn bulk_strings(mut array: &[u8]) -> io::Result<Words> {
+pub fn bulk_strings(mut array: &[u8]) -> io::Result<Args> {
     array.skip_until(b'\n')?;
-    let mut words = Words::new();
+    let mut args = Args::new();
     while !array.is_empty() {
         let value = read_value(&mut array)?;
-        let mut word = value.as_slice();
-        word.skip_until(b'\n')?;
-        words.push(word[..word.len() - 2].to_vec());
+        let mut arg = value.as_slice();
+        arg.skip_until(b'\n')?;
+        args.push(arg[..arg.len() - 2].to_vec());
     }
-    Ok(words)
+    Ok(args)
 }

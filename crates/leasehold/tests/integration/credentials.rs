@@ -88,12 +88,12 @@ async fn locks_in_postgres_outlast_a_rotation() {
     let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
     // SCRAM takes seconds in a debug build on a busy machine.
-    server.begin_rules_with("host all app 127.0.0.1/32 password");
-    let proxy = Proxy::to(server.port());
+    server.prepend_hba_rule("host all app 127.0.0.1/32 password");
+    let proxy = Proxy::for_port(server.port());
     let url = format!("postgres://app@127.0.0.1:{}/postgres", proxy.port());
     let rotate = || {
         server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
-        proxy.cut();
+        proxy.reset_connections();
     };
     locks_outlast_a_rotation(&url, rotate).await;
 }
@@ -104,10 +104,10 @@ async fn locks_in_mysql_outlast_a_rotation() {
     let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'right'");
     server.query("GRANT ALL ON app.* TO app");
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     locks_outlast_a_rotation(&format!("mysql://app@127.0.0.1:{}/app", proxy.port()), || {
         server.query(&format!("ALTER USER app IDENTIFIED BY '{NEW}'"));
-        proxy.cut();
+        proxy.reset_connections();
     })
     .await;
 }
@@ -117,7 +117,7 @@ async fn locks_in_mysql_outlast_a_rotation() {
 #[tokio::test]
 async fn locks_in_etcd_outlast_a_rotation() {
     let server = leasehold_testkit::etcd::EtcdServer::start_with(&["--bcrypt-cost=4"]);
-    server.protect("leasehold/");
+    server.enable_auth("leasehold/");
     locks_outlast_a_rotation(&format!("etcd://app@127.0.0.1:{}", server.port()), || {
         let script = format!(
             "echo '{NEW}' | etcdctl --endpoints 127.0.0.1:{} --user root:secret user passwd app --interactive=false",
@@ -135,7 +135,7 @@ async fn locks_in_etcd_outlast_a_rotation() {
 #[tokio::test]
 async fn a_holder_in_zookeeper_keeps_access_to_its_nodes_after_a_rotation() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
-    let (proxy, password) = (Proxy::to(server.port()), Arc::new(Mutex::new("right")));
+    let (proxy, password) = (Proxy::for_port(server.port()), Arc::new(Mutex::new("right")));
     let (current, calls) = (Arc::clone(&password), Arc::new(Mutex::new(Vec::new())));
     let supplied = Arc::clone(&calls);
     let builder = Client::builder().credentials(move || {
@@ -150,7 +150,7 @@ async fn a_holder_in_zookeeper_keeps_access_to_its_nodes_after_a_rotation() {
 
     *password.lock().unwrap() = NEW;
     until("the new password is used", async || {
-        proxy.cut();
+        proxy.reset_connections();
         calls.lock().unwrap().contains(&NEW)
     })
     .await;

@@ -45,13 +45,13 @@ async fn a_lock_is_reported_once_a_replica_has_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_primary_confirms_no_grant_of_the_old_one() {
     let (old, (new, _replica)) = (RedisServer::start(), with_replica());
-    let proxy = Proxy::to(old.port());
+    let proxy = Proxy::for_port(old.port());
     let client = Client::connect(&proxy.url()).await.unwrap();
     let shared = client.rw_lock("shared").unwrap();
     let (mutex, semaphore) = (client.mutex("a").unwrap(), client.semaphore("b", 2).unwrap());
 
     // Only the connection for confirmations is opened after this.
-    proxy.lead_to(new.port());
+    proxy.redirect_to(new.port());
 
     for lock in [mutex, semaphore, shared.read(), shared.write()] {
         let result = lock.durable(Durability::Replicas(1)).try_acquire().await;
@@ -65,7 +65,7 @@ async fn a_new_primary_confirms_no_renewal_of_the_old_one() {
     new.query::<()>(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &new.port().to_string()]);
     wait_until_linked(&replica);
-    let proxy = Proxy::to(old.port());
+    let proxy = Proxy::for_port(old.port());
     let writer = async |url: String| {
         let lock = Client::connect(&url).await.unwrap().rw_lock("a").unwrap().write();
         lock.ttl(TTL * 2).durable(Durability::Replicas(1)).acquire().await.unwrap()
@@ -73,7 +73,7 @@ async fn a_new_primary_confirms_no_renewal_of_the_old_one() {
     let guard = writer(proxy.url()).await;
 
     new.query::<()>(&["REPLICAOF", "NO", "ONE"]);
-    proxy.lead_to(new.port());
+    proxy.redirect_to(new.port());
     // The connections that renew are subscribed, and stay with the old primary.
     old.query::<u32>(&["CLIENT", "KILL", "TYPE", "normal"]);
 

@@ -30,7 +30,7 @@ fn as_user(server: &EtcdServer, user: &str) -> String {
 #[tokio::test]
 async fn a_refused_client_is_told_what_to_change() {
     let server = EtcdServer::start();
-    server.protect("leasehold/");
+    server.enable_auth("leasehold/");
 
     let told =
         |what: &str| (ErrorKind::Permission, format!("etcd: 127.0.0.1:{} {what}", server.port()));
@@ -96,7 +96,7 @@ async fn options_that_would_leave_a_password_unprotected_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_login_is_renewed_without_an_error() {
     let server = EtcdServer::start_with(&["--auth-token-ttl", "1"]);
-    server.protect("leasehold/");
+    server.enable_auth("leasehold/");
     let client = Client::connect(&as_user(&server, "app:right")).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
     acquire(&client, "a").await.release().await.unwrap();
@@ -216,21 +216,21 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 #[test]
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = EtcdServer::start();
-    let proxy = Proxy::to(server.port());
-    scenes::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || proxy.cut());
+    let proxy = Proxy::for_port(server.port());
+    scenes::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || proxy.reset_connections());
 }
 
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = EtcdServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_holder(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = EtcdServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_renewal(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy)
         .await;
 }

@@ -225,8 +225,8 @@ async fn an_access_lease_is_given_up_again_if_the_database_did_not_answer() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn short_processes_in_turns_with_and_without_redis_stay_in_one_store() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
-    let proxy = Proxy::to(redis.port());
-    proxy.refuse(true);
+    let proxy = Proxy::for_port(redis.port());
+    proxy.reject_connections(true);
     let epoch = async |first: &str, first_store: &str| {
         let fallback = with_access_lease(LONG_ACCESS_LEASE, &database.url(), first_store);
         let client = Client::builder().fallback(fallback).connect(first).await.unwrap();
@@ -285,12 +285,12 @@ async fn use_up_changes(database: &MemoryStore) {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_process_that_is_cut_off_is_told_so_and_the_others_notice_nothing() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
-    let proxy = Proxy::to(redis.port());
+    let proxy = Proxy::for_port(redis.port());
     let near = connect(&redis.url(), &database.url()).await;
     let far = connect(&proxy.url(), &database.url()).await;
     let (before, _) = (token(&near).await, token(&far).await);
-    proxy.refuse(true);
-    proxy.cut();
+    proxy.reject_connections(true);
+    proxy.reset_connections();
 
     until("the client reports no partition", async || {
         let refused = far.mutex("b").unwrap().ttl(TTL).try_acquire().await;
@@ -301,7 +301,7 @@ async fn a_process_that_is_cut_off_is_told_so_and_the_others_notice_nothing() {
         })
     })
     .await;
-    proxy.refuse(false);
+    proxy.reject_connections(false);
     let after = token(&far).await;
     assert_eq!(before.epoch(), after.epoch(), "the store never changed");
 }

@@ -37,7 +37,7 @@ impl Scene {
 
     /// `user` is `name:password@`, or empty.
     fn of(server: RedisServer, user: &str) -> Scene {
-        let proxy = Proxy::to(server.port());
+        let proxy = Proxy::for_port(server.port());
         let holder_runtime =
             Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let rival_runtime = Builder::new_current_thread().enable_all().build().unwrap();

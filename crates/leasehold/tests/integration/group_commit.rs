@@ -52,7 +52,7 @@ async fn concurrent_requests_share_commits(database: &Database) {
     let (proxy, url) = database.proxy();
     let client = Client::connect(&url).await.unwrap();
     let locks = mutexes(&client, "o'?;\\ é {names}", 300);
-    proxy.delay(Duration::from_millis(50));
+    proxy.set_delay(Duration::from_millis(50));
     let before = database.commits();
 
     // The first round inserts the rows, and the second updates them.
@@ -164,7 +164,7 @@ async fn a_lost_batch_leaves_no_lock_behind(database: &Database) {
 
     waiting.shutdown().await;
     proxy.lose_replies(false);
-    proxy.cut();
+    proxy.reset_connections();
 
     until("the claims are withdrawn", async || client.list().await.is_ok_and(|it| it.is_empty()))
         .await;

@@ -613,7 +613,7 @@ fn all_permits_are_there(url: &str, count: u32) {
 
 /// Kills processes that each hold ten permits.
 fn kill_holders(url: &str) {
-    for _ in 0..leasehold_testkit::rounds::runs() {
+    for _ in 0..leasehold_testkit::rounds::run_count() {
         let mut holder = spawn("hold", url);
         let lines = BufReader::new(holder.stdout.take().unwrap()).lines();
         assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "the child exited early");

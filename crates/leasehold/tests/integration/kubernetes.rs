@@ -171,7 +171,7 @@ async fn a_waiter_is_told_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_is_told_at_once_again_after_its_connections_were_forgotten() {
     let space = Namespace::create();
-    let proxy = Proxy::to(space.server.port());
+    let proxy = Proxy::for_port(space.server.port());
     let through_proxy = space.server.url_at(proxy.port(), "admin");
     let through_proxy = through_proxy.replace("//default", &format!("//{}", space.name));
     let (one, two) = (connect(&space).await, Client::connect(&through_proxy).await.unwrap());
@@ -311,14 +311,14 @@ async fn names_that_kubernetes_cannot_spell_are_locks_of_their_own() {
 #[test]
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = KubeServer::start();
-    let proxy = Proxy::to(server.port());
-    scenes::take_turns(&server.url_at(proxy.port(), "admin"), || proxy.cut());
+    let proxy = Proxy::for_port(server.port());
+    scenes::take_turns(&server.url_at(proxy.port(), "admin"), || proxy.reset_connections());
 }
 
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = KubeServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_holder(&server.url(), &server.url_at(proxy.port(), "admin"), &proxy);
 }
 

@@ -4,7 +4,7 @@
 use crate::support::scenes::{acquire, refused};
 use leasehold::{Client, ErrorKind};
 use leasehold_testkit::kubernetes::KubeServer;
-use leasehold_testkit::process::Folder;
+use leasehold_testkit::process::TempFolder;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -23,13 +23,13 @@ const CERTIFICATES: &str = "
 const TRUSTED: &str = "certificate-authority: ca.crt, tls-server-name: api.internal";
 
 struct Scene {
-    folder: Folder,
+    folder: TempFolder,
     server: KubeServer,
 }
 
 impl Scene {
     fn start() -> Scene {
-        let folder = Folder::new();
+        let folder = TempFolder::new();
         let mut shell = Command::new("sh");
         let made = shell.args(["-ec", CERTIFICATES]).current_dir(&*folder).output().unwrap();
         assert!(made.status.success(), "{made:?}");

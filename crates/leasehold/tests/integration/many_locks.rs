@@ -57,7 +57,7 @@ async fn cycle_until(client: Client, task: u32, end: Instant) -> (u32, Duration)
 
 async fn keeps_its_locks_far_away(database: &Database) {
     let (proxy, url) = database.proxy();
-    proxy.delay(Duration::from_millis(50));
+    proxy.set_delay(Duration::from_millis(50));
     keeps_its_locks(database, &url, 1000).await;
 }
 

@@ -109,14 +109,14 @@ fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_holder(&server.url("app"), &through(&proxy), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_renewal(&server.url("app"), &through(&proxy), &proxy).await;
 }
 
@@ -144,14 +144,14 @@ async fn a_full_disk_is_told() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
     let server = start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::be_late(&through(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
     let server = start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url("app")).await.unwrap();
     let stall = "FOR EACH ROW SET @stalled = IF(NEW.body <> '', SLEEP(1), 0)";
     server.query(&format!("USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock {stall}"));
@@ -268,14 +268,14 @@ async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
     let server = start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&through(&proxy)).await.unwrap();
     let names = (0..200).map(|number| format!("o'?;\\ é {number}"));
     let locks = client.lock_all(names).unwrap().with(|lock| lock.ttl(Duration::from_secs(10)));
     let guards = locks.acquire().await.unwrap();
     let last = guards.guards().iter().map(Guard::deadline).max().unwrap();
 
-    proxy.delay(Duration::from_millis(125));
+    proxy.set_delay(Duration::from_millis(125));
 
     // Two renewals of each lock.
     let is_renewed = |guard: &Guard| guard.deadline() > last + Duration::from_secs(4);
@@ -283,6 +283,6 @@ async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
         async || guards.check(Duration::ZERO).is_err() || guards.guards().iter().all(is_renewed);
     scenes::until("the renewals", ended).await;
     guards.check(Duration::ZERO).unwrap();
-    proxy.delay(Duration::ZERO);
+    proxy.set_delay(Duration::ZERO);
     assert_eq!(client.list().await.unwrap().len(), 200);
 }

@@ -25,12 +25,12 @@ const LONG: Duration = Duration::from_secs(90);
 
 /// Checks a store whose `url` points to the proxies.
 async fn check(url: &str, proxies: &[Proxy]) {
-    proxies.iter().for_each(|proxy| proxy.delay(ROUND_TRIP / 2));
+    proxies.iter().for_each(|proxy| proxy.set_delay(ROUND_TRIP / 2));
     let client = connect(url).await;
     two_locks_work(&client).await;
     #[cfg(target_os = "linux")]
     retransmissions_are_limited(proxies);
-    proxies.iter().for_each(|proxy| proxy.delay(Duration::ZERO));
+    proxies.iter().for_each(|proxy| proxy.set_delay(Duration::ZERO));
 
     let guard = acquire_after_a_wait(&client, &connect(url).await).await;
     proxies.iter().for_each(|proxy| proxy.black_hole(true));
@@ -96,7 +96,7 @@ async fn is_renewed(guard: Guard) {
 
 /// Returns two proxies for one server, and their host list for a URL.
 fn two_hosts(port: u16) -> ([Proxy; 2], String) {
-    let proxies = [Proxy::to(port), Proxy::to(port)];
+    let proxies = [Proxy::for_port(port), Proxy::for_port(port)];
     let hosts = hosts(&proxies);
     (proxies, hosts)
 }
@@ -109,7 +109,7 @@ fn hosts(proxies: &[Proxy]) -> String {
 async fn redis_works_far_away_and_through_an_outage() {
     let certificates = Certificates::new();
     let (_server, port) = tls::redis(&certificates);
-    let (proxies, ca) = ([Proxy::to(port)], certificates.path("ca.crt"));
+    let (proxies, ca) = ([Proxy::for_port(port)], certificates.path("ca.crt"));
     check(&format!("rediss://{}?ca={ca}", hosts(&proxies)), &proxies).await;
 }
 
@@ -117,7 +117,7 @@ async fn redis_works_far_away_and_through_an_outage() {
 async fn redlock_works_far_away_and_through_an_outage() {
     let certificates = Certificates::new();
     let servers = [(); 3].map(|()| tls::redis(&certificates));
-    let proxies = servers.each_ref().map(|(_, port)| Proxy::to(*port));
+    let proxies = servers.each_ref().map(|(_, port)| Proxy::for_port(*port));
     let ca = certificates.path("ca.crt");
     check(&format!("redlocks://{}?ca={ca}", hosts(&proxies)), &proxies).await;
 }
@@ -138,7 +138,7 @@ async fn mysql_works_far_away_and_through_an_outage() {
     let options = [format!("--ssl-key={key}"), format!("--ssl-cert={certificate}")];
     let server = MysqlServer::start_with(&options.each_ref().map(String::as_str));
     server.query("CREATE DATABASE app");
-    let proxies = [Proxy::to(server.port())];
+    let proxies = [Proxy::for_port(server.port())];
     check(&format!("mysql+tls://root@{}/app?ca={ca}", hosts(&proxies)), &proxies).await;
 }
 
@@ -167,14 +167,14 @@ async fn zookeeper_works_far_away_and_through_an_outage() {
 #[tokio::test]
 async fn objects_work_far_away_and_through_an_outage() {
     let server = MinioServer::start();
-    let proxies = [Proxy::to(server.port())];
+    let proxies = [Proxy::for_port(server.port())];
     check(&server.url_at(proxies[0].port(), ""), &proxies).await;
 }
 
 #[tokio::test]
 async fn kubernetes_works_far_away_and_through_an_outage() {
     let server = KubeServer::start();
-    let proxies = [Proxy::to(server.port())];
+    let proxies = [Proxy::for_port(server.port())];
     check(&server.url_at(proxies[0].port(), "admin"), &proxies).await;
 }
 

@@ -3,10 +3,10 @@
 
 use crate::support::scenes::{self, TTL, acquire, refused};
 use leasehold::{Client, ErrorKind, GuardState};
-use leasehold_testkit::fake_bucket::{Contents, FakeBucket, status};
+use leasehold_testkit::fake_bucket::{BucketState, FakeBucket, status};
 use leasehold_testkit::minio::MinioServer;
 use leasehold_testkit::proxy::Proxy;
-use leasehold_testkit::web::{WebRequest, WebResponse, answer_all};
+use leasehold_testkit::web::{WebRequest, WebResponse, serve_fixed_responses};
 use std::time::{Duration, Instant};
 
 async fn connect(server: &MinioServer) -> Client {
@@ -61,13 +61,13 @@ async fn credentials_that_end_and_are_renewed_keep_the_lock() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
     let server = MinioServer::start();
-    let careless = answer_all("404 Not Found", "200 OK\r\nETag: \"1\"");
+    let careless = serve_fixed_responses("404 Not Found", "200 OK\r\nETag: \"1\"");
     let (kind, message) = refused(&server.url_at(careless, "")).await;
     assert!(
         kind == ErrorKind::Unsupported && message.contains("two processes could hold one lock"),
         "{message}"
     );
-    let old = answer_all("404 Not Found", "501 Not Implemented");
+    let old = serve_fixed_responses("404 Not Found", "501 Not Implemented");
     assert_eq!(refused(&server.url_at(old, "")).await.0, ErrorKind::Unsupported);
 }
 
@@ -81,7 +81,7 @@ async fn use_a_lock(url: &str, name: &str) {
 }
 
 /// Google Cloud Storage and Cloudflare R2 have this limit.
-fn allow_one_write_per_second(contents: &mut Contents, request: &WebRequest) -> WebResponse {
+fn allow_one_write_per_second(contents: &mut BucketState, request: &WebRequest) -> WebResponse {
     match contents.objects.get(&request.path) {
         Some(old) if request.method == "PUT" && old.written.elapsed().as_secs() < 1 => status(429),
         _ => contents.execute(request),
@@ -123,7 +123,7 @@ async fn first_clients_connect_together_to_a_store_with_one_write_per_second_and
     futures_util::future::join_all(clients).await;
 }
 
-fn refuse_quoted_etags(contents: &mut Contents, request: &WebRequest) -> WebResponse {
+fn refuse_quoted_etags(contents: &mut BucketState, request: &WebRequest) -> WebResponse {
     let is_quoted = request.headers.get("if-match").is_some_and(|tag| tag.starts_with('"'));
     if is_quoted { status(412) } else { contents.execute(request) }
 }
@@ -239,21 +239,21 @@ async fn list_fails_if_a_lock_cannot_be_read() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
     let server = MinioServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
 
     for refusal in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
-        proxy.lead_to(answer_all(refusal, refusal));
-        proxy.cut();
+        proxy.redirect_to(serve_fixed_responses(refusal, refusal));
+        proxy.reset_connections();
         scenes::until("the throttling is not reported", async || {
             let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
             error.to_string().contains("too many requests")
         })
         .await;
-        proxy.lead_to(server.port());
-        proxy.cut();
+        proxy.redirect_to(server.port());
+        proxy.reset_connections();
         tokio::time::sleep(TTL * 2).await;
         assert_eq!(guard.state(), GuardState::Held);
     }
@@ -357,31 +357,31 @@ async fn locks_of_a_prefix_below_and_copied_objects_are_not_listed() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_lock_and_its_release_take_two_requests() {
     let server = MinioServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
     let lock = client.mutex("a").unwrap();
-    let before = proxy.trips();
+    let before = proxy.round_trips();
     lock.acquire().await.unwrap().release().await.unwrap();
-    assert_eq!(proxy.trips() - before, 3, "the first acquire also reads the lock");
+    assert_eq!(proxy.round_trips() - before, 3, "the first acquire also reads the lock");
     for _ in 0..10 {
         lock.acquire().await.unwrap().release().await.unwrap();
     }
-    assert_eq!(proxy.trips() - before, 23);
+    assert_eq!(proxy.round_trips() - before, 23);
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = MinioServer::start();
-    let proxy = Proxy::to(server.port());
-    scenes::take_turns(&server.url_at(proxy.port(), ""), || proxy.cut());
+    let proxy = Proxy::for_port(server.port());
+    scenes::take_turns(&server.url_at(proxy.port(), ""), || proxy.reset_connections());
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = MinioServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_holder(&server.url(), &server.url_at(proxy.port(), ""), &proxy);
 }
 
@@ -389,7 +389,7 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = MinioServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_renewal(&server.url(), &server.url_at(proxy.port(), ""), &proxy).await;
 }
 

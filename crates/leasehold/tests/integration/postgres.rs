@@ -24,8 +24,8 @@ async fn a_refused_client_is_told_what_to_change() {
     server.query("CREATE ROLE safe LOGIN");
     server.query("CREATE DATABASE closed");
     server.query("ALTER DATABASE closed SET default_transaction_read_only = on");
-    server.ask_for_password("app");
-    server.begin_rules_with("hostnossl all safe 127.0.0.1/32 reject");
+    server.require_password("app");
+    server.prepend_hba_rule("hostnossl all safe 127.0.0.1/32 reject");
 
     for (url, expected, told) in [
         (as_user("app:wrong@"), ErrorKind::Permission, "refuses this user or password"),
@@ -204,14 +204,14 @@ async fn a_hold_outlives_a_fail_over_that_loses_nothing_and_its_waiter_is_served
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = PostgresServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_holder(&server.url(), &through(&proxy), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = PostgresServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_renewal(&server.url(), &through(&proxy), &proxy).await;
 }
 
@@ -231,14 +231,14 @@ async fn a_full_disk_is_told() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
     let server = PostgresServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::be_late(&through(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
     let server = PostgresServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url()).await.unwrap();
     server.query(
         "CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1); RETURN NULL; END';

@@ -51,7 +51,7 @@ async fn a_thousand_locks_and_128_waiters_share_three_connections(url: &str, pro
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_postgres_has_three_connections_at_most() {
     let server = PostgresServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let url = format!("postgres://postgres@127.0.0.1:{}/postgres", proxy.port());
     a_thousand_locks_and_128_waiters_share_three_connections(&url, &proxy).await;
 }
@@ -60,7 +60,7 @@ async fn a_client_of_postgres_has_three_connections_at_most() {
 async fn a_client_of_mysql_has_three_connections_at_most() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let url = format!("mysql://root@127.0.0.1:{}/app", proxy.port());
     a_thousand_locks_and_128_waiters_share_three_connections(&url, &proxy).await;
 }
@@ -68,7 +68,7 @@ async fn a_client_of_mysql_has_three_connections_at_most() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_etcd_has_three_connections_at_most() {
     let server = EtcdServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     a_thousand_locks_and_128_waiters_share_three_connections(
         &format!("etcd://127.0.0.1:{}", proxy.port()),
         &proxy,
@@ -79,7 +79,7 @@ async fn a_client_of_etcd_has_three_connections_at_most() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_zookeeper_has_three_connections_at_most() {
     let server = ZookeeperServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     a_thousand_locks_and_128_waiters_share_three_connections(
         &format!("zookeeper://127.0.0.1:{}", proxy.port()),
         &proxy,
@@ -112,10 +112,11 @@ async fn trips_of_idle_waiters(url: &str, through_proxy: &str, count: impl Fn() 
 }
 
 async fn a_client_costs_little(url: &str, port: u16, most: f64) {
-    let proxy = Proxy::to(port);
+    let proxy = Proxy::for_port(port);
     let through_proxy = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
-    a_free_lock_and_its_release_take_a_round_trip_each(&through_proxy, || proxy.trips()).await;
-    let trips = trips_of_idle_waiters(url, &through_proxy, || proxy.trips()).await;
+    a_free_lock_and_its_release_take_a_round_trip_each(&through_proxy, || proxy.round_trips())
+        .await;
+    let trips = trips_of_idle_waiters(url, &through_proxy, || proxy.round_trips()).await;
     assert!(trips <= most, "{trips} round trips per second");
 }
 
@@ -140,7 +141,7 @@ async fn a_client_costs_mysql_little() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_costs_etcd_little() {
     let server = EtcdServer::start();
-    let (url, count) = (server.url(), || server.requests());
+    let (url, count) = (server.url(), || server.request_count());
 
     a_free_lock_and_its_release_take_a_round_trip_each(&url, count).await;
     let requests = trips_of_idle_waiters(&url, &url, count).await;

@@ -37,14 +37,14 @@ const RENEWED: fn() -> Option<LeaseSpan> = || Some(LeaseSpan::FromSend(lasting()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_release_of_an_abandoned_hold_is_retried_while_the_caller_wants_it() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let owner = leasehold::Client::connect(&server.url()).await.unwrap();
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     for retries in [true, false] {
         let lock = owner.mutex(format!("r{retries}")).unwrap().ttl(Duration::from_secs(600));
         let hold = lock.acquire().await.unwrap().detach().await.unwrap();
         let claimed = client.claimed(&hold.resource, hold.claim).unwrap();
-        proxy.lose_answer_to(hold.claim.to_string().as_bytes());
+        proxy.lose_reply_to(hold.claim.to_string().as_bytes());
         let mut errors = 0;
 
         let released = claimed.release_abandoned_retrying(Duration::ZERO, |_| {
@@ -62,26 +62,26 @@ async fn the_release_of_an_abandoned_hold_is_retried_while_the_caller_wants_it()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_a_slow_network_a_short_ttl_breaks_no_connection() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
-    proxy.delay(Duration::from_millis(70));
+    let proxy = Proxy::for_port(server.port());
+    proxy.set_delay(Duration::from_millis(70));
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
-    let before = proxy.connections();
+    let before = proxy.connection_count();
     let held = client.mutex("long").unwrap().ttl(Duration::from_secs(30)).acquire().await.unwrap();
     // A heartbeat of this lock is shorter than a round trip to the server.
     let short = client.mutex("short").unwrap().ttl(Duration::from_millis(400));
     let _ = short.acquire_timeout(Duration::from_secs(3)).await;
     assert_eq!(held.state(), leasehold::GuardState::Held);
-    assert_eq!(proxy.connections(), before);
+    assert_eq!(proxy.connection_count(), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let mut client = Client::join(&proxy.url()).await;
     client.hold("held").await;
-    proxy.refuse(true);
-    proxy.cut();
+    proxy.reject_connections(true);
+    proxy.reset_connections();
     let (claim, patience) = (client.fresh(), client.within(PATIENCE));
     let error = loop {
         let error = client.renew("r", claim).await.unwrap_err();
@@ -95,7 +95,7 @@ async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself
         (ErrorKind::Unavailable, false),
         "nothing was sent: {error}"
     );
-    proxy.refuse(false);
+    proxy.reject_connections(false);
     client.hear_reconnect().await;
     client.hold("r").await;
 }
@@ -272,11 +272,11 @@ async fn a_server_that_takes_and_never_answers_is_given_up_in_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_name_that_leads_to_a_new_primary_is_looked_up_again() {
     let (old, new) = (RedisServer::start(), RedisServer::start());
-    let proxy = Proxy::to(old.port());
+    let proxy = Proxy::for_port(old.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("a").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();
-    proxy.lead_to(new.port());
+    proxy.redirect_to(new.port());
     // The old server keeps the client's connections open.
     old.query::<()>(&["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
     let _guard = lock.acquire().await.unwrap();
@@ -306,20 +306,20 @@ async fn a_server_without_its_replicas_is_unavailable_for_now() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_that_a_proxy_made_up_ends_no_wait_and_no_hold() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("r").unwrap().ttl(Duration::from_secs(3));
     for reply in ["-upstream failure", "-ERR Connection timed out", "-UNBLOCKED force", "+hello"] {
-        proxy.answer_instead(b"SET", reply);
+        proxy.fake_reply_to(b"SET", reply);
         let guard = lock.acquire().await.unwrap();
-        assert!(proxy.has_answered());
+        assert!(proxy.has_faked_reply());
         // The next request that names the claim is a renewal.
-        proxy.answer_instead(guard.claim().to_string().as_bytes(), reply);
-        eventually("it is renewed", || proxy.has_answered()).await;
+        proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
+        eventually("it is renewed", || proxy.has_faked_reply()).await;
         // The renewal is retried immediately, and the next one comes a second later.
         let is_renewed = || guard.remaining() > Duration::from_millis(2_500);
         eventually("the renewal is retried", is_renewed).await;
-        proxy.answer_instead(guard.claim().to_string().as_bytes(), reply);
+        proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
         // The client's registry entry also names the claim, and may get the reply instead.
         let released = guard.release().await.map_err(|error| error.kind());
         assert!(matches!(released, Ok(_) | Err(ErrorKind::Unavailable)), "{released:?}");
@@ -330,15 +330,15 @@ async fn an_answer_that_a_proxy_made_up_ends_no_wait_and_no_hold() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_that_talks_nonsense_for_a_while_ends_no_wait() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("r").unwrap();
     for reply in ["-upstream failure", "HTTP/1.1 503 Service Unavailable"] {
-        proxy.answer_instead(b"HELLO", reply);
-        proxy.cut();
+        proxy.fake_reply_to(b"HELLO", reply);
+        proxy.reset_connections();
         let waiting = lock.clone();
         let waiting = tokio::spawn(async move { waiting.acquire().await });
-        eventually("it connects again", || proxy.has_answered()).await;
+        eventually("it connects again", || proxy.has_faked_reply()).await;
         waiting.await.unwrap().unwrap().release().await.unwrap();
     }
 }
@@ -346,7 +346,7 @@ async fn a_proxy_that_talks_nonsense_for_a_while_ends_no_wait() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_connections_that_died_without_a_word_only_the_first_costs_a_request() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("r").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();

@@ -102,12 +102,12 @@ async fn an_acl_for_certain_locks_needs_no_probe_keys() {
 #[test]
 fn the_probes_add_no_round_trip() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
 
     let client = leasehold::blocking::Client::connect(&proxy.url()).unwrap();
 
     // HELLO, the name, the scripts, the token counter and the subscription, on one connection.
-    assert_eq!((proxy.connections(), proxy.trips()), (1, 5));
+    assert_eq!((proxy.connection_count(), proxy.round_trips()), (1, 5));
     drop(client);
 }
 
@@ -155,12 +155,12 @@ async fn a_proxy_that_closes_on_hello_is_named() {
 #[tokio::test]
 async fn a_proxy_may_want_auth_before_hello() {
     let server = RedisServer::start_with(&["--requirepass", "pw"]);
-    let proxy = Proxy::to(server.port());
-    proxy.answer_instead(b"HELLO", "-NOAUTH Authentication required.");
+    let proxy = Proxy::for_port(server.port());
+    proxy.fake_reply_to(b"HELLO", "-NOAUTH Authentication required.");
 
     let client = Client::connect(&proxy.url().replace("//", "//:pw@")).await.unwrap();
 
-    assert!(proxy.has_answered());
+    assert!(proxy.has_faked_reply());
     acquire(&client, "a").await.release().await.unwrap();
 }
 

@@ -4,7 +4,7 @@
 use crate::support::redis::RedisServer;
 use crate::support::redlock::Servers;
 use leasehold::Client;
-use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
+use leasehold_testkit::crowd::{self, Cycle, contend, textbook_redlock};
 use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
@@ -21,12 +21,13 @@ struct Distant {
 impl Distant {
     async fn start(count: usize) -> Distant {
         let servers = Servers::start(count);
-        let proxies: Vec<Proxy> = servers.0.iter().map(|server| Proxy::to(server.port())).collect();
+        let proxies: Vec<Proxy> =
+            servers.0.iter().map(|server| Proxy::for_port(server.port())).collect();
         let hosts =
             proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect::<Vec<_>>();
         let scheme = if count == 1 { "redis" } else { "redlock" };
         let client = Client::connect(&format!("{scheme}://{}", hosts.join(","))).await.unwrap();
-        proxies.iter().for_each(|proxy| proxy.delay(AWAY));
+        proxies.iter().for_each(|proxy| proxy.set_delay(AWAY));
         Distant { servers, client, _proxies: proxies }
     }
 
@@ -77,7 +78,7 @@ fn a_client_that_waits_is_overtaken_less_often_than_with_textbook_rounds() {
     let url = servers.url("");
     // On a busy machine, a round may have too few grants to compare.
     let holds = (0..4).any(|_| {
-        let theirs = contend((clients, MEASURED), |number| textbook(&ports, number));
+        let theirs = contend((clients, MEASURED), |number| textbook_redlock(&ports, number));
         let ours = contend((clients, MEASURED), |_| ours(&url));
         println!("{clients} clients: ours {ours:?}, textbook {theirs:?}");
         ours.p99_overtaken <= theirs.p99_overtaken / 2

@@ -4,7 +4,7 @@
 use crate::support::redis::RedisServer;
 use leasehold::{Client, ErrorKind, LostWhy};
 use leasehold_testkit::proxy::Proxy;
-use leasehold_testkit::sentinel::{Deployment, NAME, Sentinel};
+use leasehold_testkit::sentinel::{Deployment, PRIMARY_NAME, Sentinel};
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -167,9 +167,9 @@ async fn a_diagnosis_checks_the_sentinels_and_their_primary() {
 async fn a_client_that_is_cut_off_with_the_old_primary_holds_beside_another() {
     let mut deployment = Deployment::start(1);
     let ways: Vec<Proxy> =
-        deployment.sentinels.iter().map(|sentinel| Proxy::to(sentinel.port)).collect();
+        deployment.sentinels.iter().map(|sentinel| Proxy::for_port(sentinel.port)).collect();
     let hosts: Vec<String> = ways.iter().map(|way| format!("127.0.0.1:{}", way.port())).collect();
-    let url = format!("redis+sentinel://{}/{NAME}", hosts.join(","));
+    let url = format!("redis+sentinel://{}/{PRIMARY_NAME}", hosts.join(","));
     let cut_off = Client::connect(&url).await.unwrap();
     let old = deployment.primary().unwrap();
     // The replica misses the lock, and this client loses contact with all sentinels.

@@ -7,13 +7,13 @@ use leasehold::{Client, ErrorKind};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
-use leasehold_testkit::process::Folder;
+use leasehold_testkit::process::TempFolder;
 use leasehold_testkit::process::free_port;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::process::Command;
 
 /// A private certificate authority, and a key pair for `localhost`.
-pub struct Certificates(Folder);
+pub struct Certificates(TempFolder);
 
 impl Certificates {
     pub fn new() -> Certificates {
@@ -26,7 +26,7 @@ impl Certificates {
     }
 
     fn made_by(script: &str) -> Certificates {
-        let folder = Folder::new();
+        let folder = TempFolder::new();
         let output = Command::new("sh")
             .args(["-c", script])
             .current_dir(&*folder)
@@ -224,7 +224,7 @@ async fn postgres_over_tls() {
 
     // A connection string that prefers TLS works whether the server requires or rejects it.
     server.query("CREATE ROLE only_tls LOGIN SUPERUSER; CREATE ROLE no_tls LOGIN SUPERUSER");
-    server.begin_rules_with("hostnossl all only_tls all reject\nhostssl all no_tls all reject");
+    server.prepend_hba_rule("hostnossl all only_tls all reject\nhostssl all no_tls all reject");
     for user in ["only_tls", "no_tls"] {
         let text = format!("host=127.0.0.1 port={} dbname=postgres user={user}", server.port());
         acquire(&Client::connect(&text).await.unwrap(), "a").await.release().await.unwrap();
@@ -237,7 +237,7 @@ async fn postgres_with_the_modes_of_its_own_client() {
     let certificates = Certificates::new();
     let (server, ca) = (postgres(&certificates), certificates.path("ca.crt"));
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
-    server.ask_for_password("app");
+    server.require_password("app");
     let url = |host: &str, options: &str| {
         let place = format!("{host}:{}/postgres", server.port());
         format!("postgres://app:right@{place}?sslrootcert={ca}&{options}")
@@ -258,7 +258,7 @@ async fn postgres_with_the_modes_of_its_own_client() {
     }
 
     server.query(&format!("ALTER SYSTEM SET ssl_ca_file = '{ca}'"));
-    server.begin_rules_with("hostssl all app 127.0.0.1/32 cert");
+    server.prepend_hba_rule("hostssl all app 127.0.0.1/32 cert");
     let (_, message) = refused(&url("localhost", "sslmode=verify-full")).await;
     assert!(message.contains("add sslcert=FILE&sslkey=FILE"), "{message}");
 }

@@ -77,8 +77,8 @@ const SILENCES: [Fault; 5] = [
     ("replies lost", |_, proxy| proxy.lose_replies(true)),
     ("killed", |server, _| server.kill()),
     ("cut", |_, proxy| {
-        proxy.refuse(true);
-        proxy.cut();
+        proxy.reject_connections(true);
+        proxy.reset_connections();
     }),
 ];
 
@@ -100,7 +100,7 @@ async fn calls_return_within_their_timeout_whatever_is_silent() {
 
 async fn calls_return(fault: &'static str, break_it: fn(&mut RedisServer, &Proxy)) {
     let mut server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = join(&proxy.url()).await;
     break_it(&mut server, &proxy);
     for timeout in [Duration::ZERO, Duration::from_millis(200), Duration::from_millis(1_200)] {
@@ -130,7 +130,7 @@ async fn releases_and_goodbyes_end_in_time_whatever_is_silent() {
 
 async fn goodbyes_end(fault: &'static str, break_it: fn(&mut RedisServer, &Proxy)) {
     let mut server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let hold = async |ttl: Duration| {
         let client = join(&proxy.url()).await;
         let guard =
@@ -171,7 +171,7 @@ async fn a_claim_is_cut_in_two(
         until("the first half of the claim", async || !nothing_left(server)).await;
         assert_eq!(operator.revoke("a", true).await.unwrap(), 1);
         let second = lock(&operator).acquire().await.unwrap();
-        proxy.let_go();
+        proxy.resume_request();
         sleep(BEAT).await;
         let token = second.token();
         over.store(1, Ordering::SeqCst);
@@ -193,7 +193,7 @@ async fn a_claim_is_cut_in_two(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_that_is_taken_away_before_its_token_is_counted_is_never_told() {
     let server = RedisServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = join(&proxy.url()).await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     a_claim_is_cut_in_two(async { lock.acquire().await.unwrap() }, &server, &proxy).await;
@@ -203,7 +203,7 @@ async fn a_hold_that_is_taken_away_before_its_token_is_counted_is_never_told() {
 async fn nor_is_it_where_no_word_of_it_is_heard() {
     let server = RedisServer::start();
     server.query::<()>(&["ACL", "SETUSER", "app", "on", ">x", "~*", "+@all", "resetchannels"]);
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let client = join(&proxy.url().replace("//", "//app:x@")).await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     a_claim_is_cut_in_two(async { lock.acquire().await.unwrap() }, &server, &proxy).await;

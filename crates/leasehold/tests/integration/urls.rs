@@ -38,7 +38,7 @@ async fn of_redis() {
 async fn of_postgres() {
     let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'p/w?rd'");
-    server.ask_for_password("app");
+    server.require_password("app");
     let passwords = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(passwords.path(), "127.0.0.1:*:postgres:app:p/w?rd\n").unwrap();
     let by_file =

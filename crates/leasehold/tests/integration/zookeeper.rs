@@ -86,14 +86,16 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 #[test]
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = ZookeeperServer::start();
-    let proxy = Proxy::to(server.port());
-    scenes::take_turns(&format!("zookeeper://127.0.0.1:{}", proxy.port()), || proxy.cut());
+    let proxy = Proxy::for_port(server.port());
+    scenes::take_turns(&format!("zookeeper://127.0.0.1:{}", proxy.port()), || {
+        proxy.reset_connections()
+    });
 }
 
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = ZookeeperServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_holder(
         &server.url(),
         &format!("zookeeper://127.0.0.1:{}", proxy.port()),
@@ -104,7 +106,7 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = ZookeeperServer::start();
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     scenes::lose_a_renewal(
         &server.url(),
         &format!("zookeeper://127.0.0.1:{}", proxy.port()),
@@ -162,7 +164,7 @@ fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_gets_one_of_few_connections_back_before_others_do() {
     let server = ZookeeperServer::start_with("maxClientCnxns=3");
-    let proxy = Proxy::to(server.port());
+    let proxy = Proxy::for_port(server.port());
     let url = format!("zookeeper://127.0.0.1:{}", proxy.port());
     let holder = Client::connect(&url).await.unwrap();
     let guard = acquire(&holder, "a").await;
@@ -178,7 +180,7 @@ async fn a_holder_gets_one_of_few_connections_back_before_others_do() {
     for _ in 0..3 {
         // Let the connections live for a while.
         tokio::time::sleep(TTL).await;
-        proxy.cut();
+        proxy.reset_connections();
     }
     tokio::time::sleep(TTL).await;
     assert_eq!(guard.state(), GuardState::Held);

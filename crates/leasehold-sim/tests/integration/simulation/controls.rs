@@ -1,9 +1,9 @@
 //! Negative controls: each checker catches a deliberate bug, and passes the scene without it.
 
-use crate::support::{MS, SECOND, mutex, one_shot, passing};
+use crate::support::{MS, SECOND, mutex, one_shot, run_checked};
 use clap::ValueEnum;
 use leasehold_sim::{
-    Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, OperatorAction, Promise,
+    Control, Fault, FaultKind, Guarantee, Host, Job, JobEnd, LockKind, LockOptions, OperatorAction,
     Scene, StoreKind, run,
 };
 use std::time::Duration;
@@ -11,80 +11,80 @@ use std::time::Duration;
 #[test]
 fn every_control_is_caught() {
     let controls = Control::value_variants().iter();
-    let cases = controls.flat_map(|control| control.breaks().iter().map(|it| (*control, *it)));
+    let cases = controls.flat_map(|control| control.violates().iter().map(|it| (*control, *it)));
 
     let missed: Vec<_> =
-        cases.filter(|(control, promise)| !is_caught(*control, *promise)).collect();
+        cases.filter(|(control, guarantee)| !is_caught(*control, *guarantee)).collect();
 
     assert_eq!(missed, []);
 }
 
 #[test]
-fn a_flush_excuses_no_later_hold() {
+fn flush_excuses_no_later_hold() {
     use Control::{
         EarlyExpiry, IgnoredLockDelay, IgnoredMinHold, IgnoredResize, IgnoredRevocation,
     };
-    for (control, promise) in [
-        (IgnoredMinHold, Promise::MinHold),
-        (IgnoredLockDelay, Promise::LockDelay),
-        (IgnoredRevocation, Promise::Revocation),
-        (IgnoredResize, Promise::LoweredLimit),
-        (EarlyExpiry, Promise::StoreKeepsLease),
+    for (control, guarantee) in [
+        (IgnoredMinHold, Guarantee::MinHold),
+        (IgnoredLockDelay, Guarantee::LockDelay),
+        (IgnoredRevocation, Guarantee::Revocation),
+        (IgnoredResize, Guarantee::LoweredLimit),
+        (EarlyExpiry, Guarantee::StoreKeepsLease),
     ] {
-        let scene = with_fault(scene_for(control, promise), FaultKind::Flush, 0, 0);
+        let scene = with_fault(scene_for(control, guarantee), FaultKind::Flush, 0, 0);
 
-        assert!(is_caught_in(&scene, control, promise), "{promise:?}");
+        assert!(is_caught_in(&scene, control, guarantee), "{guarantee:?}");
     }
 }
 
 #[test]
-fn a_flush_excuses_two_holders_only_until_the_next_renewal() {
+fn flush_excuses_two_holders_only_until_next_renewal() {
     let scene = with_fault(scene_of([mutex(1, 90), mutex(14, 1)]), FaultKind::Flush, 2, 0);
 
-    assert!(is_caught_in(&scene, Control::FakedRenewal, Promise::Exclusion));
+    assert!(is_caught_in(&scene, Control::FakedRenewal, Guarantee::Exclusion));
 }
 
 #[test]
-fn a_flush_excuses_no_lower_token() {
+fn flush_excuses_no_lower_token() {
     let scene = with_fault(scene_of([mutex(1, 5), mutex(2, 1)]), FaultKind::Flush, 3, 0);
 
-    assert!(is_caught_in(&scene, Control::WrappingTokens, Promise::TokensRise));
+    assert!(is_caught_in(&scene, Control::WrappingTokens, Guarantee::TokensRise));
 }
 
 #[test]
-fn the_tokens_of_one_client_are_compared_across_locks() {
+fn tokens_of_one_client_are_compared_across_locks() {
     let mut scene = scene_of([]);
-    scene.add(Host::default(), (0..70).map(|at| Job { name: at as usize, ..mutex(at, 0) }));
+    scene.add_host(Host::default(), (0..70).map(|at| Job { lock: at as usize, ..mutex(at, 0) }));
 
-    assert!(is_caught_in(&scene, Control::WrappingTokens, Promise::TokensRise));
+    assert!(is_caught_in(&scene, Control::WrappingTokens, Guarantee::TokensRise));
 }
 
 #[test]
-fn a_redlock_restart_excuses_nothing_after_the_quarantine() {
+fn redlock_restart_excuses_nothing_after_quarantine() {
     let mut scene = Scene { store: StoreKind::Redlock, ..scene_of([]) };
-    scene.add(Host::default(), [mutex(0, 0), mutex(5, 0), mutex(140, 60)]);
+    scene.add_host(Host::default(), [mutex(0, 0), mutex(5, 0), mutex(140, 60)]);
     let restart = Fault::new(FaultKind::RestartEmpty, SECOND * 2, SECOND);
     scene.faults.extend([0, 1].map(|server| Fault { server, ..restart }));
 
-    assert!(is_caught_in(&scene, Control::ForgottenRenewal, Promise::HolderKeepsLock));
+    assert!(is_caught_in(&scene, Control::ForgottenRenewal, Guarantee::HolderKeepsLock));
 }
 
-fn is_caught(control: Control, promise: Promise) -> bool {
-    is_caught_in(&scene_for(control, promise), control, promise)
+fn is_caught(control: Control, guarantee: Guarantee) -> bool {
+    is_caught_in(&scene_for(control, guarantee), control, guarantee)
 }
 
-fn is_caught_in(scene: &Scene, control: Control, promise: Promise) -> bool {
-    let scene = |seed| Scene { seed, control: Some(control), ..scene.clone() };
-    let catches = |scene: &Scene| run(scene).violations.iter().any(|it| it.promise == promise);
-    let Some(scene) = (0..20).map(scene).find(catches) else { return false };
-    passing(&Scene { control: None, ..scene });
+fn is_caught_in(scene: &Scene, control: Control, guarantee: Guarantee) -> bool {
+    let with_seed = |seed| Scene { seed, control: Some(control), ..scene.clone() };
+    let catches = |scene: &Scene| run(scene).violations.iter().any(|it| it.guarantee == guarantee);
+    let Some(scene) = (0..20).map(with_seed).find(catches) else { return false };
+    run_checked(&Scene { control: None, ..scene });
     true
 }
 
 /// One-shot clients on one Redis server, each with one job.
 fn scene_of(jobs: impl IntoIterator<Item = Job>) -> Scene {
     let mut scene = Scene::new(StoreKind::Redis, MS * 5);
-    jobs.into_iter().for_each(|job| scene.add(one_shot(), [job]));
+    jobs.into_iter().for_each(|job| scene.add_host(one_shot(), [job]));
     scene
 }
 
@@ -102,18 +102,18 @@ fn with_fault(mut scene: Scene, kind: FaultKind, from_s: u32, length_s: u32) -> 
 }
 
 fn with_operator(mut scene: Scene, action: OperatorAction) -> Scene {
-    scene.intervene(SECOND * 10, action);
+    scene.add_operator(SECOND * 10, action);
     scene
 }
 
-fn permits(starts_s: [u32; 3]) -> Scene {
+fn semaphore(starts_s: [u32; 3]) -> Scene {
     scene_of(starts_s.map(|at| Job { kind: LockKind::Permits(1), ..mutex(at, 60) }))
 }
 
-fn scene_for(control: Control, promise: Promise) -> Scene {
+fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
     let long_hold = || holder_and_waiter(mutex(1, 90), |_| {});
     let crashing = Job { end: JobEnd::Crash, ..mutex(1, 1) };
-    match (control, promise) {
+    match (control, guarantee) {
         (Control::DeadlineFromReply, _) => {
             let scene = holder_and_waiter(mutex(1, 90), |it| it.renews = false);
             Scene {
@@ -125,36 +125,40 @@ fn scene_for(control: Control, promise: Promise) -> Scene {
             scene_of([mutex(1, 90), Job { timeout: Some(SECOND), ..mutex(2, 1) }, mutex(5, 1)])
         }
         (Control::OverlongLease, _) => scene_of([crashing, mutex(5, 1)]),
-        (_, Promise::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
-        (_, Promise::TokensRise) => {
+        (_, Guarantee::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
+        (_, Guarantee::TokensRise) => {
             Scene { store: StoreKind::Database, ..scene_of((1..9).map(|at| mutex(at, 0))) }
         }
-        (_, Promise::DataLossIsNoticed) => with_fault(long_hold(), FaultKind::Flush, 5, 0),
-        (_, Promise::HolderSurvivesOutage) => with_fault(long_hold(), FaultKind::Partition, 5, 15),
-        (_, Promise::BoundedOvertaking) => {
-            let mut scene = scene_of([Job { at: MS * 1200, ..mutex(1, 1) }]);
-            scene.add(Host::default(), [Job::new(LockKind::Mutex, SECOND, MS * 10); 100]);
+        (_, Guarantee::DataLossIsNoticed) => with_fault(long_hold(), FaultKind::Flush, 5, 0),
+        (_, Guarantee::HolderSurvivesOutage) => {
+            with_fault(long_hold(), FaultKind::Partition, 5, 15)
+        }
+        (_, Guarantee::BoundedOvertaking) => {
+            let mut scene = scene_of([Job { start: MS * 1200, ..mutex(1, 1) }]);
+            scene.add_host(Host::default(), [Job::new(LockKind::Mutex, SECOND, MS * 10); 100]);
             scene
         }
-        (_, Promise::MinHold) => holder_and_waiter(mutex(1, 1), |it| it.min_hold = SECOND * 60),
-        (_, Promise::LockDelay) => holder_and_waiter(crashing, |it| it.lock_delay = SECOND * 10),
-        (_, Promise::MaxHold) => {
+        (_, Guarantee::MinHold) => holder_and_waiter(mutex(1, 1), |it| it.min_hold = SECOND * 60),
+        (_, Guarantee::LockDelay) => holder_and_waiter(crashing, |it| it.lock_delay = SECOND * 10),
+        (_, Guarantee::MaxHold) => {
             holder_and_waiter(mutex(1, 90), |it| it.max_hold = Some(SECOND * 15))
         }
-        (_, Promise::WorkIsCancelled) => holder_and_waiter(mutex(1, 90), |it| it.renews = false),
-        (_, Promise::Revocation) => with_operator(long_hold(), OperatorAction::Revoke),
-        (_, Promise::RaisedLimit) => with_operator(permits([1, 2, 3]), OperatorAction::Resize(3)),
-        (_, Promise::LoweredLimit) => {
-            Scene { permits: 3, ..with_operator(permits([1, 2, 20]), OperatorAction::Resize(2)) }
+        (_, Guarantee::WorkIsCancelled) => holder_and_waiter(mutex(1, 90), |it| it.renews = false),
+        (_, Guarantee::Revocation) => with_operator(long_hold(), OperatorAction::Revoke),
+        (_, Guarantee::RaisedLimit) => {
+            with_operator(semaphore([1, 2, 3]), OperatorAction::Resize(3))
         }
-        (_, Promise::Durability) => {
+        (_, Guarantee::LoweredLimit) => {
+            Scene { permits: 3, ..with_operator(semaphore([1, 2, 20]), OperatorAction::Resize(2)) }
+        }
+        (_, Guarantee::Durability) => {
             let scene = holder_and_waiter(mutex(1, 1), |it| it.is_durable = true);
             Scene {
                 store: StoreKind::Sentinel,
                 ..with_fault(scene, FaultKind::ReplicationLag, 0, 5)
             }
         }
-        (_, Promise::ExpiryIsFinal) => {
+        (_, Guarantee::ExpiryIsFinal) => {
             scene_of([Job { end: JobEnd::Detach(Duration::from_secs(35)), ..mutex(1, 1) }])
         }
         _ => long_hold(),

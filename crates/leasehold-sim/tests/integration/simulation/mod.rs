@@ -3,7 +3,7 @@
 mod controls;
 mod redis;
 
-use crate::support::{MS, SECOND, SMALL, mutex, non_blocking, one_shot, passing};
+use crate::support::{CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked};
 use leasehold_sim::{
     Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, Size,
     StoreKind, generate, run, run_traced,
@@ -14,34 +14,34 @@ use std::time::Duration;
 const SEEDS: Range<u64> = 0..400;
 
 #[test]
-fn at_least_half_of_the_seeds_use_redis() {
-    let on_redis = SEEDS.filter(|seed| SMALL.scene(*seed).store.is_redis()).count();
+fn at_least_half_of_seeds_use_redis() {
+    let on_redis = SEEDS.filter(|seed| CAMPAIGN.scene(*seed).store.is_redis()).count();
 
     assert!(on_redis * 2 >= SEEDS.count(), "{on_redis}");
 }
 
 #[test]
-fn random_scenes_never_break_a_promise() {
+fn random_scenes_violate_no_guarantee() {
     assert_seeds_pass(SEEDS);
 }
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn more_random_scenes_never_break_a_promise() {
+fn more_random_scenes_violate_no_guarantee() {
     assert_seeds_pass(SEEDS.end..2000);
 }
 
 fn assert_seeds_pass(seeds: Range<u64>) {
-    let failures = SMALL.search(seeds);
+    let failures = CAMPAIGN.search(seeds);
 
     if let Some((seed, violation)) = failures.first() {
-        panic!("{} scenes failed\n{}", failures.len(), SMALL.report(*seed, violation));
+        panic!("{} scenes failed\n{}", failures.len(), CAMPAIGN.report(*seed, violation));
     }
 }
 
 /// A change to `generate.rs` gives these seeds other scenes. The fixed scenes below are stable.
 #[test]
-fn seeds_that_found_a_fault_pass() {
+fn seeds_that_found_bugs_pass() {
     let seeds = [
         (0, "a dead reader never expired while short readers came and went"),
         (17, "Kubernetes 1.24 had two holders"),
@@ -57,37 +57,37 @@ fn seeds_that_found_a_fault_pass() {
         (93116, "a sweep that was cancelled kept an acquire from reading the store's clock"),
     ];
 
-    for (seed, fault) in seeds {
-        assert_eq!(run(&generate(seed, Size::Small)).violations, [], "{fault}");
+    for (seed, bug) in seeds {
+        assert_eq!(run(&generate(seed, Size::Small)).violations, [], "{bug}");
     }
 }
 
 #[test]
-fn delays_that_the_manual_admits_pass() {
+fn documented_delays_are_not_violations() {
     let seeds = [
         (34_653, StoreKind::Bucket, "a force-release hit the grant of a waiter that polls"),
         (43_131, StoreKind::Cluster, "an idle client had not noticed a vanished primary"),
     ];
 
     for (seed, store, delay) in seeds {
-        let scene = SMALL.scene(seed);
+        let scene = CAMPAIGN.scene(seed);
         assert_eq!((scene.store, run(&scene).violations), (store, vec![]), "{delay}");
     }
 }
 
 #[test]
-fn one_seed_always_gives_the_same_run() {
-    let digests = || (0..30).map(|seed| run(&SMALL.scene(seed)).digest()).collect::<Vec<_>>();
+fn same_seed_gives_same_run() {
+    let digests = || (0..30).map(|seed| run(&CAMPAIGN.scene(seed)).digest()).collect::<Vec<_>>();
 
-    let (here, there) = (digests(), std::thread::spawn(digests).join().unwrap());
+    let (first, second) = (digests(), std::thread::spawn(digests).join().unwrap());
 
-    assert_eq!(here, there);
-    assert!(here.windows(2).all(|pair| pair[0] != pair[1]));
+    assert_eq!(first, second);
+    assert!(first.windows(2).all(|pair| pair[0] != pair[1]));
 }
 
 #[test]
-fn a_failure_names_its_seed_and_shows_a_shrunk_timeline() {
-    let campaign = Campaign { control: Some(Control::ForgottenRenewal), ..SMALL };
+fn failure_report_has_seed_and_shrunk_timeline() {
+    let campaign = Campaign { control: Some(Control::ForgottenRenewal), ..CAMPAIGN };
     let (seed, violation) = (0..)
         .filter(|seed| campaign.scene(*seed).jobs.len() > 3)
         .find_map(|seed| Some((seed, run(&campaign.scene(seed)).violations.into_iter().next()?)))
@@ -102,13 +102,13 @@ fn a_failure_names_its_seed_and_shows_a_shrunk_timeline() {
 
 /// The record of the first job expires with its `min_hold`, while the second job waits.
 #[test]
-fn a_waiter_that_gave_up_is_never_granted_a_later_record() {
+fn timed_out_waiter_is_not_granted_later_record() {
     let mut scene = Scene::new(StoreKind::Etcd, MS);
     let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
     let job = |at| Job { options, timeout: Some(SECOND), ..Job::new(LockKind::Mutex, at, MS * 10) };
-    scene.add(one_shot(), [0, 5, 10, 20].map(|seconds| job(SECOND * seconds)));
+    scene.add_host(one_shot(), [0, 5, 10, 20].map(|seconds| job(SECOND * seconds)));
 
-    let history = passing(&scene);
+    let history = run_checked(&scene);
 
     let granted: Vec<bool> = history.attempts.iter().map(|it| it.granted().is_some()).collect();
     assert_eq!(granted, [true, false, true, true]);
@@ -116,12 +116,12 @@ fn a_waiter_that_gave_up_is_never_granted_a_later_record() {
 
 /// The reply with the first grant is lost, and the retry arrives during that grant's `lock_delay`.
 #[test]
-fn a_permit_that_is_granted_twice_to_one_claim_is_kept() {
+fn permit_granted_twice_to_one_claim_is_kept() {
     let options =
         LockOptions { ttl: SECOND * 10, lock_delay: SECOND * 8, ..LockOptions::default() };
     let job = Job { options, ..Job::new(LockKind::Permits(1), SECOND, SECOND * 30) };
     let mut scene = Scene::new(StoreKind::Database, MS);
-    scene.add(Host::default(), [Job { name: 1, ..non_blocking(LockKind::Mutex, MS) }, job]);
+    scene.add_host(Host::default(), [Job { lock: 1, ..non_blocking(LockKind::Mutex, MS) }, job]);
     scene.faults.push(Fault::new(FaultKind::LoseReplies, SECOND, MS * 100));
     scene.faults.push(Fault::new(FaultKind::Partition, MS * 1100, SECOND * 10));
     let mut double_grants = 0;
@@ -131,60 +131,61 @@ fn a_permit_that_is_granted_twice_to_one_claim_is_kept() {
 
         assert_eq!(history.violations, [], "seed {seed}");
         let has_two_holds = history.events.iter().any(|it| it.text.matches("\\nh ").count() == 2);
-        double_grants += u32::from(has_two_holds && history.attempts[1].lost.is_none());
+        double_grants += u32::from(has_two_holds && history.attempts[1].loss.is_none());
     }
     assert!(double_grants > 0);
 }
 
 #[test]
-fn a_dead_reader_expires_in_time_while_short_readers_come_and_go() {
+fn dead_reader_expires_despite_short_lived_readers() {
     use StoreKind::{Bucket, Database, Etcd, Kubernetes, OldKubernetes};
     for (store, bound) in
         [(Database, 30), (Etcd, 35), (Bucket, 33), (Kubernetes, 33), (OldKubernetes, 33)]
     {
         let mut scene = Scene::new(store, MS * 20);
         let dead = Job { end: JobEnd::Crash, ..Job::new(LockKind::Read, Duration::ZERO, MS) };
-        scene.add(one_shot(), [dead]);
+        scene.add_host(one_shot(), [dead]);
         for (kind, offset) in [(LockKind::Read, SECOND), (LockKind::Write, SECOND * 2)] {
-            scene.add(one_shot(), (1..30).map(|n| non_blocking(kind, offset + SECOND * 2 * n)));
+            scene
+                .add_host(one_shot(), (1..30).map(|n| non_blocking(kind, offset + SECOND * 2 * n)));
         }
 
-        let history = passing(&scene);
+        let history = run_checked(&scene);
 
         let writers = history.attempts.iter().filter(|it| it.job.kind == LockKind::Write);
         let first = writers.filter_map(|writer| writer.granted()).min().unwrap();
-        let after = first - history.crashes[0].unwrap();
+        let recovery = first - history.crashes[0].unwrap();
         // The writer tries every 2 s.
-        assert!((SECOND * 29..SECOND * (bound + 2)).contains(&after), "{store:?}: {after:?}");
+        assert!((SECOND * 29..SECOND * (bound + 2)).contains(&recovery), "{store:?}: {recovery:?}");
     }
 }
 
 /// The limit is four calls in 10 s. Each cooldown may last 3 s longer, and calls are 0.5 s apart.
 #[test]
-fn a_rate_limit_lets_nearly_all_its_calls_through() {
+fn rate_limit_admits_nearly_its_full_rate() {
     for store in [StoreKind::Etcd, StoreKind::Bucket, StoreKind::Kubernetes] {
         let mut scene = Scene { permits: 4, ..Scene::new(store, MS * 5) };
         let options = LockOptions { min_hold: SECOND * 10, ..LockOptions::default() };
         let call = |n| Job { options, ..non_blocking(LockKind::Permits(1), MS * 500 * n) };
-        scene.add(one_shot(), (0..140).map(call));
+        scene.add_host(one_shot(), (0..140).map(call));
 
-        let calls = passing(&scene).attempts.iter().filter_map(|it| it.granted()).count();
+        let calls = run_checked(&scene).attempts.iter().filter_map(|it| it.granted()).count();
 
         assert!((21..=28).contains(&calls), "{store:?}: {calls} calls in 70 s");
     }
 }
 
 #[test]
-fn a_newcomer_never_takes_a_live_holders_lock_whatever_the_stores_times_say() {
+fn wrong_store_timestamps_never_expire_live_holder() {
     use StoreKind::{Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes};
     for store in [Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes] {
         for gateway_offset_s in [-45, 0, 45, 86_400] {
             let mut scene = Scene::new(store, MS * 20);
-            scene.add(one_shot(), [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 90)]);
+            scene.add_host(one_shot(), [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 90)]);
             let tries = (1..12).map(|n| non_blocking(LockKind::Mutex, SECOND * 7 * n));
-            scene.add(Host { gateway_offset_s, ..one_shot() }, tries);
+            scene.add_host(Host { gateway_offset_s, ..one_shot() }, tries);
 
-            let history = passing(&scene);
+            let history = run_checked(&scene);
 
             assert_eq!(history.attempts.iter().filter_map(|it| it.granted()).count(), 1);
         }
@@ -192,16 +193,16 @@ fn a_newcomer_never_takes_a_live_holders_lock_whatever_the_stores_times_say() {
 }
 
 #[test]
-fn forty_waiters_on_a_slow_bucket_never_cost_the_holder_its_lock() {
-    let history = passing(&Scene::crowd(StoreKind::Bucket, MS * 250, 40, SECOND));
+fn holder_keeps_lock_with_forty_waiters_on_slow_bucket() {
+    let history = run_checked(&Scene::crowd(StoreKind::Bucket, MS * 250, 40, SECOND));
 
-    assert!(history.attempts.iter().all(|it| it.granted().is_some() && it.lost.is_none()));
+    assert!(history.attempts.iter().all(|it| it.granted().is_some() && it.loss.is_none()));
 }
 
 #[test]
-fn waiters_that_fit_into_the_queue_are_served_in_order_of_arrival() {
+fn queued_waiters_are_served_in_arrival_order() {
     for store in [StoreKind::Database, StoreKind::Etcd, StoreKind::Bucket] {
-        let history = passing(&Scene::crowd(store, MS * 10, 12, MS * 100));
+        let history = run_checked(&Scene::crowd(store, MS * 10, 12, MS * 100));
 
         assert!(history.attempts.iter().map(|it| it.granted().unwrap()).is_sorted(), "{store:?}");
     }
@@ -215,11 +216,11 @@ fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
         ..job
     };
     let mut scene = Scene::new(StoreKind::Etcd, MS);
-    scene.add(Host::default(), [with_ttl(300, mutex(0, 60))]);
-    scene.add(Host::default(), [with_ttl(10, mutex(1, 1))]);
-    scene.add(Host::default(), [with_ttl(60, mutex(5, 1))]);
+    scene.add_host(Host::default(), [with_ttl(300, mutex(0, 60))]);
+    scene.add_host(Host::default(), [with_ttl(10, mutex(1, 1))]);
+    scene.add_host(Host::default(), [with_ttl(60, mutex(5, 1))]);
 
-    let attempts = passing(&scene).attempts;
+    let attempts = run_checked(&scene).attempts;
 
     assert!(attempts[1].granted().unwrap() < attempts[2].granted().unwrap());
 }
@@ -231,12 +232,12 @@ fn a_waiter_reconnects_soon_after_a_partition() {
         for step in 0..24 {
             let mut scene = Scene { seed: step.into(), ..Scene::new(store, MS) };
             let options = LockOptions { ttl: SECOND, ..LockOptions::default() };
-            scene.add(Host::default(), [Job { options, ..mutex(0, 3) }]);
-            scene.add(Host::default(), [Job { options, ..mutex(1, 0) }]);
+            scene.add_host(Host::default(), [Job { options, ..mutex(0, 3) }]);
+            scene.add_host(Host::default(), [Job { options, ..mutex(1, 0) }]);
             let cut = Fault::new(FaultKind::Partition, SECOND * 2, SECOND * 5 + MS * 700 * step);
             scene.faults.push(Fault { host: Some(1), ..cut });
 
-            let delay = passing(&scene).attempts[1].granted().unwrap() - cut.until;
+            let delay = run_checked(&scene).attempts[1].granted().unwrap() - cut.until;
 
             assert!(delay < MS * 1400, "{store:?} at step {step}: {delay:?}");
         }
@@ -248,13 +249,13 @@ fn a_holder_survives_a_partition_that_ends_while_it_reconnects() {
     for step in 0..24 {
         let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Etcd, MS * 5) };
         let options = LockOptions { ttl: SECOND * 10, ..LockOptions::default() };
-        scene.add(Host::default(), [Job { options, ..mutex(0, 15) }]);
+        scene.add_host(Host::default(), [Job { options, ..mutex(0, 15) }]);
         scene.faults.push(Fault::new(
             FaultKind::Partition,
             MS * 2900,
             SECOND * 3 + MS * 100 * step,
         ));
 
-        assert_eq!(passing(&scene).attempts[0].lost, None, "step {step}");
+        assert_eq!(run_checked(&scene).attempts[0].loss, None, "step {step}");
     }
 }

@@ -1,8 +1,8 @@
 //! Fixed scenes on Redis, most of them repeated with different fault times.
 
-use crate::support::{MS, SECOND, SMALL, mutex, non_blocking, one_shot, passing};
+use crate::support::{CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked};
 use leasehold_sim::{
-    AcquireAnswer, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind,
+    AcquireOutcome, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind,
 };
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn on_server(server: usize, fault: Fault) -> Fault {
 
 /// The fault hits each request of a claim, of its cancellation and of its release in turn.
 #[test]
-fn an_interrupted_request_leaves_no_hold_behind() {
+fn interrupted_request_leaves_no_hold_behind() {
     let cancelled = Job { timeout: Some(MS), cancels: true, ..mutex(0, 0) };
     let jobs = [mutex(0, 0), non_blocking(LockKind::Mutex, MS), cancelled];
     for (job, kind) in
@@ -20,56 +20,56 @@ fn an_interrupted_request_leaves_no_hold_behind() {
     {
         for step in 0..12 {
             let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Redis, MS * 10) };
-            scene.add(Host::default(), [mutex(0, 0), Job { at: SECOND, ..*job }]);
-            scene.add(one_shot(), [non_blocking(LockKind::Mutex, SECOND * 12)]);
+            scene.add_host(Host::default(), [mutex(0, 0), Job { start: SECOND, ..*job }]);
+            scene.add_host(one_shot(), [non_blocking(LockKind::Mutex, SECOND * 12)]);
             scene.faults.push(Fault::new(kind, SECOND + MS * 3 * step, SECOND * 5));
 
-            assert!(passing(&scene).attempts[2].granted().is_some(), "{kind:?} at step {step}");
+            assert!(run_checked(&scene).attempts[2].granted().is_some(), "{kind:?} at step {step}");
         }
     }
 }
 
 /// An odd seed gives a server that can release without a script.
 #[test]
-fn a_release_hands_off_a_lock_with_a_lock_delay() {
+fn release_hands_off_lock_despite_lock_delay() {
     let mut scene = Scene { seed: 1, ..Scene::new(StoreKind::Redis, MS) };
     let options = LockOptions { lock_delay: SECOND, ..LockOptions::default() };
-    scene.add(one_shot(), [Job { options, ..mutex(0, 2) }, mutex(1, 0)]);
+    scene.add_host(one_shot(), [Job { options, ..mutex(0, 2) }, mutex(1, 0)]);
 
-    let attempts = passing(&scene).attempts;
+    let attempts = run_checked(&scene).attempts;
 
     assert!(attempts[1].granted().unwrap() < attempts[0].released.unwrap() + MS * 10);
 }
 
 /// The release reaches the queue's server just after the first waiter got that server's vote.
 #[test]
-fn a_redlock_release_wakes_a_waiter_that_has_a_minority_of_votes() {
-    let scene = SMALL.scene(33_313);
+fn redlock_release_wakes_waiter_with_minority_of_votes() {
+    let scene = CAMPAIGN.scene(33_313);
     assert_eq!(scene.store, StoreKind::Redlock);
 
-    passing(&scene);
+    run_checked(&scene);
 }
 
 /// A slow client reaches the new primary, and a redirected write raises its token counter.
 #[test]
-fn a_failover_keeps_clients_and_the_order_of_tokens() {
+fn failover_keeps_slow_clients_and_token_order() {
     for (seed, store) in [(18_884, StoreKind::Sentinel), (20_425, StoreKind::Cluster)] {
-        let scene = SMALL.scene(seed);
+        let scene = CAMPAIGN.scene(seed);
         assert_eq!(scene.store, store);
 
-        passing(&scene);
+        run_checked(&scene);
     }
 }
 
 #[test]
-fn redlock_serves_its_waiters_whichever_server_dies() {
+fn redlock_serves_waiters_whichever_server_dies() {
     for server in 0..3 {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        (0..5).for_each(|at| scene.add(one_shot(), [mutex(at, if at == 0 { 10 } else { 0 })]));
+        (0..5).for_each(|at| scene.add_host(one_shot(), [mutex(at, if at == 0 { 10 } else { 0 })]));
         let restart = Fault::new(FaultKind::Restart, SECOND * 8, SECOND * 600);
         scene.faults.push(on_server(server, restart));
 
-        let history = passing(&scene);
+        let history = run_checked(&scene);
 
         assert!(history.end < SECOND * 13, "server {server}: {:?}", history.end);
     }
@@ -77,75 +77,75 @@ fn redlock_serves_its_waiters_whichever_server_dies() {
 
 /// The holder has the votes of servers 0 and 1. Server 1 loses its data, and server 2 never voted.
 #[test]
-fn a_redlock_server_that_lost_its_data_is_quarantined() {
+fn redlock_server_that_lost_its_data_is_quarantined() {
     for kind in [FaultKind::Flush, FaultKind::RestartEmpty] {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        scene.add(Host::default(), [mutex(0, 0), mutex(3, 60)]);
-        scene.add(Host::default(), [mutex(1, 0), mutex(7, 1)]);
-        let cut =
+        scene.add_host(Host::default(), [mutex(0, 0), mutex(3, 60)]);
+        scene.add_host(Host::default(), [mutex(1, 0), mutex(7, 1)]);
+        let outage =
             Fault { host: Some(0), ..Fault::new(FaultKind::Unreachable, SECOND * 2, SECOND * 60) };
-        scene.faults = vec![on_server(2, cut), on_server(1, Fault::new(kind, SECOND * 5, MS))];
+        scene.faults = vec![on_server(2, outage), on_server(1, Fault::new(kind, SECOND * 5, MS))];
 
-        let history = passing(&scene);
+        let history = run_checked(&scene);
 
-        let (lost, granted) = (history.attempts[1].lost.unwrap().0, history.attempts[3].granted());
+        let (lost, granted) = (history.attempts[1].loss.unwrap().0, history.attempts[3].granted());
         assert!(lost < granted.unwrap(), "{kind:?}");
     }
 }
 
 /// The flush hits each request with which the first client sets up the quorum in turn.
 #[test]
-fn a_redlock_server_flushed_during_the_setup_rejoins() {
+fn redlock_server_flushed_during_setup_rejoins() {
     for step in 0..40 {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 10);
-        scene.add(one_shot(), [mutex(0, 1), mutex(5, 1)]);
+        scene.add_host(one_shot(), [mutex(0, 1), mutex(5, 1)]);
         scene.faults.push(on_server(1, Fault::new(FaultKind::Flush, MS * 10 * step, MS)));
 
-        assert!(passing(&scene).attempts[1].granted().is_some(), "step {step}");
+        assert!(run_checked(&scene).attempts[1].granted().is_some(), "step {step}");
     }
 }
 
 #[test]
-fn redlock_recovers_from_a_fast_rolling_restart() {
+fn redlock_recovers_from_fast_rolling_restart() {
     let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-    scene.add(Host::default(), [mutex(0, 1), mutex(40, 1)]);
+    scene.add_host(Host::default(), [mutex(0, 1), mutex(40, 1)]);
     let restart =
         |server: u32| Fault::new(FaultKind::RestartEmpty, SECOND * 10 * (server + 1), SECOND);
     scene.faults.extend((0..3).map(|server| on_server(server as usize, restart(server))));
 
-    assert!(passing(&scene).attempts[1].granted().is_some());
+    assert!(run_checked(&scene).attempts[1].granted().is_some());
 }
 
 #[test]
-fn a_redlock_server_that_returns_votes_for_a_held_lock() {
+fn returning_redlock_server_votes_for_held_lock() {
     for kind in [FaultKind::Unreachable, FaultKind::RestartEmpty] {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        scene.add(one_shot(), [mutex(0, 300)]);
+        scene.add_host(one_shot(), [mutex(0, 300)]);
         scene.faults.push(on_server(2, Fault::new(kind, SECOND, SECOND * 40)));
         scene.faults.push(Fault::new(FaultKind::Restart, SECOND * 180, SECOND * 600));
 
-        assert_eq!(passing(&scene).attempts[0].lost, None, "{kind:?}");
+        assert_eq!(run_checked(&scene).attempts[0].loss, None, "{kind:?}");
     }
 }
 
 /// The replicas lag while the primary dies. The non-durable lock proves that writes are lost.
 #[test]
-fn only_a_durable_lock_survives_a_lossy_failover() {
+fn only_durable_lock_survives_lossy_failover() {
     for (store, kind) in
         [(StoreKind::Sentinel, LockKind::Mutex), (StoreKind::Cluster, LockKind::Write)]
     {
         for is_durable in [true, false] {
             let mut scene = Scene::new(store, MS * 5);
             let options = LockOptions { is_durable, ..LockOptions::default() };
-            scene.add(one_shot(), [Job { kind, options, ..mutex(1, 60) }]);
+            scene.add_host(one_shot(), [Job { kind, options, ..mutex(1, 60) }]);
             scene.faults =
                 on_every_shard(store, FaultKind::ReplicationLag, Duration::ZERO, SECOND * 2);
             let kills = on_every_shard(store, FaultKind::PrimaryKilled, SECOND * 2, SECOND);
             scene.faults.extend(kills);
 
-            let history = passing(&scene);
+            let history = run_checked(&scene);
 
-            assert_eq!(history.attempts[0].lost.is_none(), is_durable, "{store:?}");
+            assert_eq!(history.attempts[0].loss.is_none(), is_durable, "{store:?}");
         }
     }
 }
@@ -162,42 +162,42 @@ fn on_every_shard(
 
 /// The replica is promoted at each moment between the client's connect and its confirmation.
 #[test]
-fn a_new_primary_never_confirms_the_old_one_s_permit() {
+fn new_primary_never_confirms_permit_of_old_primary() {
     for step in 0..60 {
         let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Sentinel, MS * 10) };
         let options = LockOptions { is_durable: true, ..LockOptions::default() };
-        scene.add(one_shot(), [Job { kind: LockKind::Permits(1), options, ..mutex(0, 15) }]);
+        scene.add_host(one_shot(), [Job { kind: LockKind::Permits(1), options, ..mutex(0, 15) }]);
         scene.faults.push(Fault::new(FaultKind::SplitBrain, MS * 5 * step, SECOND * 5));
 
-        assert_eq!(passing(&scene).attempts[0].lost, None);
+        assert_eq!(run_checked(&scene).attempts[0].loss, None);
     }
 }
 
 #[test]
-fn a_lock_that_was_waited_for_survives_a_15_s_failover() {
+fn handed_off_lock_survives_15_s_failover() {
     for store in [StoreKind::Sentinel, StoreKind::Cluster] {
         for second in 0..12 {
             let mut scene = Scene { seed: second.into(), ..Scene::new(store, MS * 5) };
-            scene.add(one_shot(), [mutex(0, 5)]);
-            scene.add(one_shot(), [mutex(1, 60)]);
+            scene.add_host(one_shot(), [mutex(0, 5)]);
+            scene.add_host(one_shot(), [mutex(1, 60)]);
             let from = MS * 5200 + SECOND * second;
             scene.faults = on_every_shard(store, FaultKind::PrimaryVanishes, from, SECOND * 15);
 
-            assert_eq!(passing(&scene).attempts[1].lost, None, "{store:?}");
+            assert_eq!(run_checked(&scene).attempts[1].loss, None, "{store:?}");
         }
     }
 }
 
 #[test]
-fn a_cluster_client_soon_finds_the_new_primary() {
+fn cluster_client_finds_new_primary_quickly() {
     for second in 1..12 {
         let mut scene = Scene::new(StoreKind::Cluster, MS * 5);
         let options = LockOptions { ttl: SECOND * 10, ..LockOptions::default() };
-        scene.add(one_shot(), [Job { options, ..mutex(0, 30) }]);
+        scene.add_host(one_shot(), [Job { options, ..mutex(0, 30) }]);
         scene.faults =
             on_every_shard(scene.store, FaultKind::PrimaryKilled, SECOND * second, SECOND * 2);
 
-        assert_eq!(passing(&scene).attempts[0].lost, None, "failover at {second} s");
+        assert_eq!(run_checked(&scene).attempts[0].loss, None, "failover at {second} s");
     }
 }
 
@@ -208,11 +208,11 @@ fn a_redlock_cooldown_ends_on_time_after_a_script_flush() {
         let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS) };
         let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
         let host = Host { is_one_shot: seed % 2 == 0, ..Host::default() };
-        scene.add(host, [Job { options, ..mutex(0, 1) }]);
-        scene.add(Host::default(), [mutex(2, 0)]);
+        scene.add_host(host, [Job { options, ..mutex(0, 1) }]);
+        scene.add_host(Host::default(), [mutex(2, 0)]);
         scene.faults.push(Fault::new(FaultKind::ForgetScripts, MS * 500, Duration::ZERO));
 
-        let granted = passing(&scene).attempts[1].granted().unwrap();
+        let granted = run_checked(&scene).attempts[1].granted().unwrap();
 
         assert!(granted < MS * 5200, "seed {seed}: {granted:?}");
     }
@@ -221,10 +221,10 @@ fn a_redlock_cooldown_ends_on_time_after_a_script_flush() {
 #[test]
 fn a_reader_behind_a_mutex_does_not_poll() {
     let mut scene = Scene::new(StoreKind::Redis, MS);
-    scene.add(one_shot(), [mutex(0, 101)]);
-    scene.add(one_shot(), [Job::new(LockKind::Read, SECOND, MS)]);
+    scene.add_host(one_shot(), [mutex(0, 101)]);
+    scene.add_host(one_shot(), [Job::new(LockKind::Read, SECOND, MS)]);
 
-    let reader = &passing(&scene).attempts[1];
+    let reader = &run_checked(&scene).attempts[1];
 
     assert!(reader.requests < 60, "{} requests in 50 heartbeats", reader.requests);
 }
@@ -236,11 +236,11 @@ fn a_free_durable_lock_is_never_reported_as_busy() {
         let mut scene = Scene::new(StoreKind::Sentinel, MS * 5);
         let options = LockOptions { is_durable: true, renews: false, ..LockOptions::default() };
         let job = |at| Job { options, ..Job::new(LockKind::Read, at, MS) };
-        scene.add(Host::default(), [job(MS), Job { timeout: Some(MS * step), ..job(SECOND) }]);
+        scene.add_host(Host::default(), [job(MS), Job { timeout: Some(MS * step), ..job(SECOND) }]);
 
-        let answer = passing(&scene).attempts[1].answer.clone();
+        let answer = run_checked(&scene).attempts[1].outcome.clone();
 
-        assert!(!matches!(answer, Some((_, AcquireAnswer::Busy))), "at {step} ms");
+        assert!(!matches!(answer, Some((_, AcquireOutcome::Busy))), "at {step} ms");
     }
 }
 
@@ -250,14 +250,17 @@ fn a_durable_waiter_reports_lagging_replicas_and_blocks_no_other_client() {
         let mut scene = Scene::new(StoreKind::Sentinel, MS);
         let options = LockOptions { is_durable: true, ..LockOptions::default() };
         let durable = Job { kind, options, timeout: Some(SECOND * 10), ..mutex(0, 0) };
-        scene.add(Host::default(), [durable, Job { timeout: None, at: SECOND * 11, ..durable }]);
-        scene.add(Host::default(), (2..9).map(|at| non_blocking(kind, SECOND * at)));
+        scene.add_host(
+            Host::default(),
+            [durable, Job { timeout: None, start: SECOND * 11, ..durable }],
+        );
+        scene.add_host(Host::default(), (2..9).map(|at| non_blocking(kind, SECOND * at)));
         scene.faults.push(Fault::new(FaultKind::ReplicationLag, Duration::ZERO, SECOND * 15));
 
-        let attempts = passing(&scene).attempts;
+        let attempts = run_checked(&scene).attempts;
 
-        let Some((_, AcquireAnswer::Failed(error))) = &attempts[0].answer else {
-            panic!("{kind:?}: {:?}", attempts[0].answer)
+        let Some((_, AcquireOutcome::Failed(error))) = &attempts[0].outcome else {
+            panic!("{kind:?}: {:?}", attempts[0].outcome)
         };
         assert!(error.contains("replica"), "{kind:?}: {error}");
         assert!(attempts[1..].iter().all(|it| it.granted().is_some()), "{kind:?}");
@@ -267,8 +270,8 @@ fn a_durable_waiter_reports_lagging_replicas_and_blocks_no_other_client() {
 /// A burst of arrivals causes conflicts, while the holder's own client has two waiters.
 #[test]
 fn a_renewal_does_not_wait_for_the_backoff_of_its_own_waiters() {
-    let scene = SMALL.scene(9_254);
+    let scene = CAMPAIGN.scene(9_254);
     assert_eq!(scene.store, StoreKind::Sentinel);
 
-    passing(&scene);
+    run_checked(&scene);
 }

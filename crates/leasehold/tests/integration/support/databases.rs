@@ -46,7 +46,7 @@ impl Database {
     pub fn proxy(&self) -> (Proxy, String) {
         let url = self.url();
         let port = url.rsplit([':', '/']).nth(1).unwrap();
-        let proxy = Proxy::to(port.parse().unwrap());
+        let proxy = Proxy::for_port(port.parse().unwrap());
         let url = url.replace(&format!(":{port}/"), &format!(":{}/", proxy.port()));
         (proxy, url)
     }

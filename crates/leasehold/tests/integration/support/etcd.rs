@@ -16,7 +16,7 @@ pub fn open() -> impl Store {
     let prefix = format!("p{}/", PREFIXES.fetch_add(1, Ordering::Relaxed));
     let server = SERVER.get_or_init(|| {
         let server = EtcdServer::start_with(&["--bcrypt-cost", "4"]);
-        server.protect("p");
+        server.enable_auth("p");
         server
     });
     Fixture { server, prefix, world: World::with_thread("etcd").unwrap() }

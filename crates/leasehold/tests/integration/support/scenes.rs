@@ -171,8 +171,8 @@ pub async fn lose_a_renewal(url: &str, through_proxy: &str, proxy: &Proxy) {
     let other = Client::connect(url).await.unwrap();
     let guard = holder.mutex("a").unwrap().ttl(TTL * 3).acquire().await.unwrap();
     // Only write requests contain the label.
-    proxy.lose_answer_to(label.as_bytes());
-    until("no renewal", async || proxy.has_lost_it()).await;
+    proxy.lose_reply_to(label.as_bytes());
+    until("no renewal", async || proxy.has_lost_reply()).await;
     // Wait until the lease from that renewal would have expired.
     tokio::time::sleep(TTL * 3).await;
     assert_eq!(guard.state(), GuardState::Held);
@@ -229,7 +229,7 @@ pub async fn be_late(through_proxy: &str, proxy: &Proxy) {
     // This lock occupies the second connection, so the next one shares the first with "a".
     let _other = client.mutex("b").unwrap().ttl(TTL * 20).acquire().await.unwrap();
     // With a TTL of 400 ms, a request times out after 100 ms.
-    proxy.delay(Duration::from_millis(80));
+    proxy.set_delay(Duration::from_millis(80));
     let begun = Instant::now();
     while begun.elapsed() < TTL * 3 {
         let late = client.mutex("c").unwrap().ttl(Duration::from_millis(400)).try_acquire().await;
@@ -250,7 +250,7 @@ pub async fn stall_a_commit(
     let waiting = tokio::spawn(async move { lock.acquire().await });
     until("the commit does not stall", async || stalls()).await;
     waiting.abort();
-    proxy.cut();
+    proxy.reset_connections();
     until("the commit stays stalled", async || !stalls()).await;
     nothing_is_left(url).await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The guarantee that was violated.
-    pub promise: Promise,
+    pub guarantee: Guarantee,
     /// The time of the violation.
     pub at: Duration,
     /// A description, with the jobs and values involved.
@@ -15,7 +15,7 @@ pub struct Violation {
 
 /// A guarantee that the simulator checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Promise {
+pub enum Guarantee {
     /// No more permits are reported as held than the lock's limit allows.
     Exclusion,
     /// Tokens are unique, and increase from each grant to the next conflicting one.
