@@ -5,8 +5,8 @@ use leasehold_core::ResourceName;
 use leasehold_wire::Space;
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|texts: (&str, &str)| {
-    let (prefix, name) = texts;
+fuzz_target!(|input: (&str, &str)| {
+    let (prefix, name) = input;
     if let (Ok(space), Ok(name)) = (Space::new(prefix), ResourceName::new(name)) {
         let _ = space.keys(&name);
         let _ = space.on_cluster().keys(&name);

@@ -37,24 +37,24 @@ pub fn run(root: &Path, options: &BenchOptions) -> io::Result<bool> {
         "rivals",
         "--",
     ]);
-    command.args(arguments(options)).current_dir(root);
+    command.args(bench_args(options)).current_dir(root);
     Ok(command.status()?.success())
 }
 
 /// Only a full run writes its results to the manual.
-fn arguments(options: &BenchOptions) -> Vec<String> {
-    let mut arguments = Vec::new();
+fn bench_args(options: &BenchOptions) -> Vec<String> {
+    let mut args = Vec::new();
     if options.quick {
-        arguments.push("--quick".into());
+        args.push("--quick".into());
     }
     for pattern in &options.only {
-        arguments.extend(["--only".into(), pattern.clone()]);
+        args.extend(["--only".into(), pattern.clone()]);
     }
     if !options.quick && options.only.is_empty() && options.rest.is_empty() {
-        arguments.extend(["--write".into(), "docs/reference".into()]);
+        args.extend(["--write".into(), "docs/reference".into()]);
     }
-    arguments.extend(options.rest.iter().cloned());
-    arguments
+    args.extend(options.rest.iter().cloned());
+    args
 }
 
 #[cfg(test)]
@@ -62,13 +62,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_run_of_everything_writes_to_the_documents() {
+    fn only_full_run_writes_to_manual() {
         let full = BenchOptions { quick: false, only: Vec::new(), rest: Vec::new() };
         let quick = BenchOptions { quick: true, ..full.clone() };
-        let part = BenchOptions { only: vec!["latency".into()], ..full.clone() };
+        let partial = BenchOptions { only: vec!["latency".into()], ..full.clone() };
 
-        assert_eq!(arguments(&full), ["--write", "docs/reference"]);
-        assert_eq!(arguments(&quick), ["--quick"]);
-        assert_eq!(arguments(&part), ["--only", "latency"]);
+        assert_eq!(bench_args(&full), ["--write", "docs/reference"]);
+        assert_eq!(bench_args(&quick), ["--quick"]);
+        assert_eq!(bench_args(&partial), ["--only", "latency"]);
     }
 }

@@ -1,7 +1,7 @@
 //! `cargo xtask chaos`: builds the CLI, and runs the network test in `chaos/`.
 
-use crate::processes::succeed;
-use crate::test::packages::{self, NEEDED, NETWORK};
+use crate::processes::must_run;
+use crate::test::packages::{self, NETWORK_TOOLS, TEST_TOOLS};
 use crate::{cargo, tree};
 use std::ffi::OsString;
 use std::io;
@@ -24,12 +24,12 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
     let mut test = Command::new("python3");
     // Without root, the test only prints why it is skipped.
     if rustix::process::geteuid().is_root() && std::env::var_os("LEASEHOLD_PROGRAM").is_none() {
-        packages::install_missing(&NEEDED)?;
-        packages::install_missing(&NETWORK)?;
+        packages::install_missing(&TEST_TOOLS)?;
+        packages::install_missing(&NETWORK_TOOLS)?;
         let mut build = Command::new(cargo());
         build.args(["build", "--package", "leasehold-cli", "--all-features"]);
-        succeed(build.current_dir(root))?;
-        test.env("LEASEHOLD_PROGRAM", tree::program(root));
+        must_run(build.current_dir(root))?;
+        test.env("LEASEHOLD_PROGRAM", tree::debug_cli(root));
     }
     Ok(test.args(["-m", "chaos"]).args(&options.arguments).current_dir(root).status()?.success())
 }

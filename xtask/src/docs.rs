@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const COMMAND_MAX: Duration = Duration::from_secs(60 * 60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Marks the next block as one whose commands are not run.
 const NO_RUN: &str = "<!-- no-run -->";
@@ -24,8 +24,8 @@ const WITH_REDLOCK: &str = "<!-- redlock -->";
 /// The result of one check. `failure` is `None` if it passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    pub what: String,
-    pub wrong: Option<String>,
+    pub name: String,
+    pub failure: Option<String>,
 }
 
 /// Checks the documents, and prints the failures. Returns true if there are none.
@@ -33,74 +33,74 @@ pub struct Check {
 /// # Errors
 /// Fails on an I/O error, or if the CLI does not build.
 pub fn run(root: &Path) -> io::Result<bool> {
-    let place = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
-    processes::succeed(Command::new(processes::cargo()).arg("build").current_dir(root))?;
-    let mut checks = check_all(root, place.path())?;
-    checks.extend(check_builds(root, place.path())?);
-    let wrong: Vec<&Check> = checks.iter().filter(|check| check.wrong.is_some()).collect();
-    for check in &wrong {
-        println!("{}: {}", check.what, check.wrong.as_deref().unwrap_or_default());
+    let tmp_dir = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
+    processes::must_run(Command::new(processes::cargo()).arg("build").current_dir(root))?;
+    let mut checks = check_all(root, tmp_dir.path())?;
+    checks.extend(check_builds(root, tmp_dir.path())?);
+    let failed: Vec<&Check> = checks.iter().filter(|check| check.failure.is_some()).collect();
+    for check in &failed {
+        println!("{}: {}", check.name, check.failure.as_deref().unwrap_or_default());
     }
-    println!("docs: {} checks, {} failed", checks.len(), wrong.len());
-    Ok(wrong.is_empty())
+    println!("docs: {} checks, {} failed", checks.len(), failed.len());
+    Ok(failed.is_empty())
 }
 
 /// Checks links and test names, and runs the blocks that do not use Cargo.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn check_all(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
+pub fn check_all(root: &Path, tmp_dir: &Path) -> io::Result<Vec<Check>> {
     let files = tree::text_files(root)?;
-    let commands = run_blocks(root, place, &files, |block| !block.compiles())?;
-    Ok([check_texts(root, &files), commands].concat())
+    let commands = run_blocks(root, tmp_dir, &files, |block| !block.uses_cargo())?;
+    Ok([check_references(root, &files), commands].concat())
 }
 
 /// Runs the blocks that use Cargo.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn check_builds(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
-    run_blocks(root, place, &tree::text_files(root)?, Block::compiles)
+pub fn check_builds(root: &Path, tmp_dir: &Path) -> io::Result<Vec<Check>> {
+    run_blocks(root, tmp_dir, &tree::text_files(root)?, Block::uses_cargo)
 }
 
 fn run_blocks(
     root: &Path,
-    place: &Path,
+    tmp_dir: &Path,
     files: &[TextFile],
-    is_chosen: fn(&Block) -> bool,
+    filter: fn(&Block) -> bool,
 ) -> io::Result<Vec<Check>> {
     let mut checks = Vec::new();
     for file in files.iter().filter(|file| file.ends_with(".md")) {
-        for block in blocks(&file.text).into_iter().filter(is_chosen) {
-            checks.extend(run_block(root, place, &file.path, &block)?);
+        for block in blocks(&file.text).into_iter().filter(filter) {
+            checks.extend(run_block(root, tmp_dir, &file.path, &block)?);
         }
     }
     Ok(checks)
 }
 
-fn check_texts(root: &Path, files: &[TextFile]) -> Vec<Check> {
-    let mut checks: Vec<Check> = unexplained(files).into_iter().collect();
+fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
+    let mut checks: Vec<Check> = check_dependencies(files).into_iter().collect();
     for file in files.iter().filter(|file| file.ends_with(".md")) {
-        let wrong = broken_links(root, file);
-        let wrong = (!wrong.is_empty()).then(|| format!("not found: {}", wrong.join(", ")));
-        checks.push(Check { what: format!("links of {}", file.path), wrong });
+        let broken = broken_links(root, file);
+        let failure = (!broken.is_empty()).then(|| format!("not found: {}", broken.join(", ")));
+        checks.push(Check { name: format!("links of {}", file.path), failure });
         let named = named_tests(&file.text);
         if !named.is_empty() {
-            let absent: Vec<String> = named
+            let missing: Vec<String> = named
                 .into_iter()
                 .filter(|(stem, test)| !has_test(files, stem, test))
                 .map(|(s, t)| format!("{s}::{t}"))
                 .collect();
-            let wrong =
-                (!absent.is_empty()).then(|| format!("no such test: {}", absent.join(", ")));
-            checks.push(Check { what: format!("tests named in {}", file.path), wrong });
+            let failure =
+                (!missing.is_empty()).then(|| format!("no such test: {}", missing.join(", ")));
+            checks.push(Check { name: format!("tests named in {}", file.path), failure });
         }
     }
     checks
 }
 
 /// Checks that `DESIGN.md` mentions every external dependency of the workspace.
-fn unexplained(files: &[TextFile]) -> Option<Check> {
+fn check_dependencies(files: &[TextFile]) -> Option<Check> {
     let text =
         |path: &str| files.iter().find(|file| file.path == path).map(|file| file.text.as_str());
     let (manifest, design) = (text("Cargo.toml")?, text("DESIGN.md")?);
@@ -109,27 +109,27 @@ fn unexplained(files: &[TextFile]) -> Option<Check> {
     let names = lines
         .filter_map(|line| line.split(['.', ' ']).next())
         .filter(|name| !name.starts_with(['#', '"']));
-    let ours = |name: &&str| name.starts_with("leasehold");
-    let absent: Vec<&str> =
-        names.filter(|name| !ours(name) && !design.contains(&format!("`{name}`"))).collect();
-    let wrong = (!absent.is_empty()).then(|| format!("not explained: {}", absent.join(", ")));
-    Some(Check { what: "dependencies in DESIGN.md".into(), wrong })
+    let is_ours = |name: &&str| name.starts_with("leasehold");
+    let missing: Vec<&str> =
+        names.filter(|name| !is_ours(name) && !design.contains(&format!("`{name}`"))).collect();
+    let failure = (!missing.is_empty()).then(|| format!("not explained: {}", missing.join(", ")));
+    Some(Check { name: "dependencies in DESIGN.md".into(), failure })
 }
 
 fn broken_links(root: &Path, file: &TextFile) -> Vec<String> {
     let folder = Path::new(&file.path).parent().unwrap_or(Path::new("")).to_path_buf();
-    let is_ours = |target: &String| {
+    let is_relative = |target: &String| {
         !target.contains("://") && !target.starts_with('#') && !target.starts_with("mailto:")
     };
-    let leads_nowhere = |target: &String| {
+    let is_broken = |target: &String| {
         let path = target.split('#').next().unwrap_or_default();
-        !plain(&root.join(&folder).join(path)).exists()
+        !normalize(&root.join(&folder).join(path)).exists()
     };
-    links(&file.text).into_iter().filter(is_ours).filter(leads_nowhere).collect()
+    link_targets(&file.text).into_iter().filter(is_relative).filter(is_broken).collect()
 }
 
 /// Returns the target of each Markdown link outside of code.
-fn links(text: &str) -> Vec<String> {
+fn link_targets(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut in_block = false;
     for line in text.lines() {
@@ -149,16 +149,16 @@ fn links(text: &str) -> Vec<String> {
 }
 
 /// Resolves `.` and `..` lexically, so that a link out of a missing directory is still valid.
-fn plain(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
+fn normalize(path: &Path) -> PathBuf {
+    let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {
             Component::CurDir => {}
-            Component::ParentDir => drop(plain.pop()),
-            other => plain.push(other),
+            Component::ParentDir => drop(normalized.pop()),
+            other => normalized.push(other),
         }
     }
-    plain
+    normalized
 }
 
 /// Returns the tests that a document names in inline code, as `file::test`.
@@ -180,12 +180,12 @@ fn named_tests(text: &str) -> BTreeSet<(String, String)> {
 
 /// Returns true if the module `stem` contains the word `test`, since a macro may define the test.
 fn has_test(files: &[TextFile], stem: &str, test: &str) -> bool {
-    let lies_in =
+    let in_module =
         |path: &str| path.ends_with(&format!("/{stem}.rs")) || path.contains(&format!("/{stem}/"));
-    let names = |text: &str| {
+    let mentions = |text: &str| {
         text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == test)
     };
-    files.iter().any(|file| file.ends_with(".rs") && lies_in(&file.path) && names(&file.text))
+    files.iter().any(|file| file.ends_with(".rs") && in_module(&file.path) && mentions(&file.text))
 }
 
 /// A Markdown code block whose commands start with `$ `.
@@ -193,13 +193,13 @@ fn has_test(files: &[TextFile], stem: &str, test: &str) -> bool {
 struct Block {
     /// The 1-based number of its first line.
     line: usize,
-    servers: usize,
+    redis_count: usize,
     /// Each command with its expected output lines.
     commands: Vec<(String, Vec<String>)>,
 }
 
 impl Block {
-    fn compiles(&self) -> bool {
+    fn uses_cargo(&self) -> bool {
         self.commands.iter().any(|(command, _)| command.starts_with("cargo "))
     }
 }
@@ -207,20 +207,20 @@ impl Block {
 /// Returns the blocks whose commands must be run.
 fn blocks(text: &str) -> Vec<Block> {
     let mut found = Vec::new();
-    let mut open: Option<Block> = None;
-    let mut before = "";
-    for (at, line) in text.lines().enumerate() {
-        match &mut open {
-            None if ["```console", "```sh"].contains(&line.trim()) && before != NO_RUN => {
-                let servers = match before {
+    let mut current: Option<Block> = None;
+    let mut previous = "";
+    for (i, line) in text.lines().enumerate() {
+        match &mut current {
+            None if ["```console", "```sh"].contains(&line.trim()) && previous != NO_RUN => {
+                let redis_count = match previous {
                     WITH_REDIS => 1,
                     WITH_REDLOCK => 3,
                     _ => 0,
                 };
-                open = Some(Block { line: at + 2, servers, commands: Vec::new() });
+                current = Some(Block { line: i + 2, redis_count, commands: Vec::new() });
             }
             None => {}
-            Some(_) if line.trim() == "```" => found.extend(open.take()),
+            Some(_) if line.trim() == "```" => found.extend(current.take()),
             Some(block) => match line.strip_prefix("$ ") {
                 Some(command) => block.commands.push((command.to_string(), Vec::new())),
                 None => block
@@ -228,11 +228,11 @@ fn blocks(text: &str) -> Vec<Block> {
                     .iter_mut()
                     .next_back()
                     .into_iter()
-                    .for_each(|(_, prints)| prints.push(line.to_string())),
+                    .for_each(|(_, output)| output.push(line.to_string())),
             },
         }
         if !line.trim().is_empty() {
-            before = line.trim();
+            previous = line.trim();
         }
     }
     found.retain(|block| !block.commands.is_empty());
@@ -240,15 +240,15 @@ fn blocks(text: &str) -> Vec<Block> {
 }
 
 /// Runs a block's commands in the environment of a new user.
-fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Result<Vec<Check>> {
-    let home = place.join("home");
+fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::Result<Vec<Check>> {
+    let home = tmp_dir.join("home");
     std::fs::create_dir_all(&home)?;
-    let servers = (0..block.servers).map(|_| RedisServer::start()).collect::<Vec<_>>();
+    let servers = (0..block.redis_count).map(|_| RedisServer::start()).collect::<Vec<_>>();
     let mut checks = Vec::new();
-    for (at, (line, prints)) in block.commands.iter().enumerate() {
+    for (i, (line, output)) in block.commands.iter().enumerate() {
         let mut command = Command::new("bash");
         command.args(["-c", &format!("{{ {line}\n}} 2>&1")]).current_dir(root);
-        for (name, value) in homes() {
+        for (name, value) in toolchain_homes() {
             command.env(name, value);
         }
         for name in [
@@ -260,60 +260,60 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
         ] {
             command.env_remove(name);
         }
-        command.env("HOME", &home).env("TMPDIR", place).env("PATH", path_with_ours(root)?);
-        processes::build_aside(&mut command, &tree::target(root));
+        command.env("HOME", &home).env("TMPDIR", tmp_dir).env("PATH", path_with_cli(root)?);
+        processes::isolate_build_output(&mut command, &tree::target(root));
         match &servers[..] {
             [] => {}
             [server] => drop(command.env("LEASEHOLD_URL", server.url())),
             servers => {
-                let all: Vec<String> =
+                let hosts: Vec<String> =
                     servers.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
-                command.env("LEASEHOLD_URL", format!("redlock://{}", all.join(",")));
+                command.env("LEASEHOLD_URL", format!("redlock://{}", hosts.join(",")));
                 for (server, number) in servers.iter().zip(1..) {
                     command.env(format!("SERVER_{number}"), server.url());
                 }
             }
         }
-        let (outcome, left) = processes::run(&mut command, COMMAND_MAX, place)?;
-        let absent = prints
+        let (outcome, leaked) = processes::run(&mut command, COMMAND_TIMEOUT, tmp_dir)?;
+        let missing_line = output
             .iter()
-            .find(|expected| !outcome.lines.iter().any(|line| matches(line, expected)));
-        let wrong = if !outcome.success() {
+            .find(|expected| !outcome.stdout.iter().any(|line| line_matches(line, expected)));
+        let failure = if !outcome.success() {
             Some(format!(
                 "failed with {}",
                 outcome.status.map_or("a timeout".into(), |status| status.to_string())
             ))
-        } else if let Some(process) = left.first() {
-            Some(format!("left process {} running: {}", process.pid, process.what))
+        } else if let Some(process) = leaked.first() {
+            Some(format!("left process {} running: {}", process.pid, process.command))
         } else {
-            absent.map(|line| format!("did not print {line:?}"))
+            missing_line.map(|line| format!("did not print {line:?}"))
         };
-        let wrong = wrong.map(|wrong| wrong + &outcome.tail());
-        checks.push(Check { what: format!("{document}:{}: `{line}`", block.line + at), wrong });
+        let failure = failure.map(|failure| failure + &outcome.tail());
+        checks.push(Check { name: format!("{document}:{}: `{line}`", block.line + i), failure });
     }
     Ok(checks)
 }
 
 /// Returns true if `line` matches `expected`, in which `…` is a wildcard.
-fn matches(line: &str, expected: &str) -> bool {
+fn line_matches(line: &str, expected: &str) -> bool {
     let Some((start, end)) = expected.split_once('…') else { return line == expected };
     line.strip_prefix(start).is_some_and(|rest| rest.ends_with(end))
 }
 
-fn path_with_ours(root: &Path) -> io::Result<OsString> {
-    let others = std::env::var_os("PATH").unwrap_or_default();
-    let all =
-        std::iter::once(tree::target(root).join("debug")).chain(std::env::split_paths(&others));
-    std::env::join_paths(all).map_err(io::Error::other)
+fn path_with_cli(root: &Path) -> io::Result<OsString> {
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    let dirs =
+        std::iter::once(tree::target(root).join("debug")).chain(std::env::split_paths(&inherited));
+    std::env::join_paths(dirs).map_err(io::Error::other)
 }
 
 /// Returns Cargo's and rustup's directories, which must not follow the commands' different `HOME`.
-pub fn homes() -> Vec<(&'static str, PathBuf)> {
+pub fn toolchain_homes() -> Vec<(&'static str, PathBuf)> {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    let known = |name, folder| {
+    let resolve = |name, folder| {
         (name, std::env::var_os(name).map_or_else(|| home.join(folder), PathBuf::from))
     };
-    vec![known("CARGO_HOME", ".cargo"), known("RUSTUP_HOME", ".rustup")]
+    vec![resolve("CARGO_HOME", ".cargo"), resolve("RUSTUP_HOME", ".rustup")]
 }
 
 #[cfg(test)]
@@ -321,18 +321,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_documents_lead_somewhere_and_explain_the_dependencies() {
+    fn links_resolve_and_dependencies_are_explained() {
         let root = tree::root();
-        let checks = check_texts(&root, &tree::text_files(&root).unwrap());
+        let checks = check_references(&root, &tree::text_files(&root).unwrap());
 
-        let is_wrong =
-            |check: &&Check| !check.what.starts_with("tests named") && check.wrong.is_some();
-        let wrong: Vec<&Check> = checks.iter().filter(is_wrong).collect();
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        let is_failed =
+            |check: &&Check| !check.name.starts_with("tests named") && check.failure.is_some();
+        let failed: Vec<&Check> = checks.iter().filter(is_failed).collect();
+        assert!(failed.is_empty(), "{failed:#?}");
     }
 
     #[test]
-    fn a_link_that_leads_nowhere_is_caught() {
+    fn broken_link_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("a.md"), "").unwrap();
         let text = "[a](../a.md#x) [web](https://e.org/x) [b](b.md) [c](#here) `[d](d.md)`\n```\n[e](e.md)\n```\n";
@@ -341,60 +341,60 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_does_not_exist_is_caught() {
+    fn missing_test_is_reported() {
         let tests = TextFile::new("crates/a/tests/faults.rs", "fn a_crash_frees_the_lock() {}");
         let page = TextFile::new(
             "docs/x.md",
             "`faults::a_crash_frees_the_lock` `faults::a_crash_frees_it` `std::time`\n",
         );
 
-        let checks = check_texts(Path::new("/"), &[tests, page]);
-        assert_eq!(checks[1].wrong.as_deref(), Some("no such test: faults::a_crash_frees_it"));
+        let checks = check_references(Path::new("/"), &[tests, page]);
+        assert_eq!(checks[1].failure.as_deref(), Some("no such test: faults::a_crash_frees_it"));
     }
 
     #[test]
-    fn a_dependency_without_a_sentence_is_caught() {
+    fn unexplained_dependency_is_reported() {
         let manifest = "[workspace.dependencies]\nleasehold = { path = \"x\" }\nserde = \"1\"\nclap.version = \"4\"\n\n[profile.dev]\ndebug = 1\n";
         let check = |design: &str| {
-            unexplained(&[
+            check_dependencies(&[
                 TextFile::new("Cargo.toml", manifest),
                 TextFile::new("DESIGN.md", design),
             ])
             .unwrap()
         };
 
-        assert_eq!(check("| `serde` | for |\n").wrong.as_deref(), Some("not explained: clap"));
-        assert_eq!(check("`serde`, `clap`").wrong, None);
+        assert_eq!(check("| `serde` | for |\n").failure.as_deref(), Some("not explained: clap"));
+        assert_eq!(check("`serde`, `clap`").failure, None);
     }
 
     #[test]
-    fn blocks_are_taken_apart_and_marked_ones_are_left_out() {
+    fn blocks_are_parsed_and_no_run_blocks_are_skipped() {
         let text = "```console\n$ echo a\na\n$ true\n```\n<!-- no-run -->\n\n```sh\n$ false\n```\n```rust\n$ x\n```\n";
 
         let expected =
             vec![("echo a".to_string(), vec!["a".to_string()]), ("true".to_string(), Vec::new())];
-        assert_eq!(blocks(text), [Block { line: 2, servers: 0, commands: expected }]);
+        assert_eq!(blocks(text), [Block { line: 2, redis_count: 0, commands: expected }]);
     }
 
     #[test]
     #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-    fn a_marked_block_has_a_server_of_its_own() {
+    fn only_marked_block_gets_redis_server() {
         let dir = tempfile::tempdir().unwrap();
         let text = "<!-- redis -->\n```sh\n$ redis-cli -u $LEASEHOLD_URL ping\nPONG\n```\n```sh\n$ test -z \"$LEASEHOLD_URL\"\n```\n";
 
         for block in blocks(text) {
             assert_eq!(
-                run_block(dir.path(), dir.path(), "x.md", &block).unwrap().remove(0).wrong,
+                run_block(dir.path(), dir.path(), "x.md", &block).unwrap().remove(0).failure,
                 None
             );
         }
     }
 
     #[test]
-    fn a_command_that_fails_or_prints_something_else_is_caught() {
+    fn failed_command_or_wrong_output_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let run = |text: &str| {
-            run_block(dir.path(), dir.path(), "x.md", &blocks(text)[0]).unwrap().remove(0).wrong
+            run_block(dir.path(), dir.path(), "x.md", &blocks(text)[0]).unwrap().remove(0).failure
         };
 
         assert_eq!(run("```sh\n$ echo a; echo b >&2\na\nb\n…\n```\n"), None);

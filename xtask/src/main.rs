@@ -3,9 +3,9 @@
 mod bench;
 mod chaos;
 mod cross;
+mod dashboard;
 mod dist;
 mod docs;
-mod page;
 mod processes;
 mod python;
 mod sim;
@@ -22,11 +22,11 @@ use std::process::{Command, ExitCode};
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 struct Args {
     #[command(subcommand)]
-    task: Chore,
+    task: Task,
 }
 
 #[derive(Subcommand)]
-enum Chore {
+enum Task {
     /// Installs missing packages, builds, runs every test and prints the results.
     Test(test::TestOptions),
     /// Measures the library against others, on a server of its own.
@@ -55,25 +55,25 @@ enum Chore {
 
 fn main() -> ExitCode {
     let root = tree::root();
-    let done = match Args::parse().task {
-        Chore::Test(options) => test::run(&root, &options),
-        Chore::Bench(options) => bench::run(&root, &options),
-        Chore::Chaos(options) => chaos::run(&root, &options),
-        Chore::Sim(options) => sim::run(&root, &options),
-        Chore::Tidy => tidy::run(&root),
-        Chore::Python => python::lint(&root),
-        Chore::Page => page::check_types(&root),
-        Chore::Windows => cross::lint_for_windows(&root),
-        Chore::Wheel => python::wheel(&root),
-        Chore::Dist => dist::run(&root),
-        Chore::Docs => docs::run(&root),
-        Chore::FmtCheck => Command::new(cargo())
+    let passed = match Args::parse().task {
+        Task::Test(options) => test::run(&root, &options),
+        Task::Bench(options) => bench::run(&root, &options),
+        Task::Chaos(options) => chaos::run(&root, &options),
+        Task::Sim(options) => sim::run(&root, &options),
+        Task::Tidy => tidy::run(&root),
+        Task::Python => python::lint(&root),
+        Task::Page => dashboard::check_types(&root),
+        Task::Windows => cross::lint_for_windows(&root),
+        Task::Wheel => python::build_wheel(&root),
+        Task::Dist => dist::run(&root),
+        Task::Docs => docs::run(&root),
+        Task::FmtCheck => Command::new(cargo())
             .args(["fmt", "--all", "--check"])
             .current_dir(&root)
             .status()
             .map(|s| s.success()),
     };
-    match done {
+    match passed {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

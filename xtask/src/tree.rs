@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const SKIPPED: [&str; 7] = [
+const IGNORED_DIRS: [&str; 7] = [
     "target",
     ".git",
     "node_modules",
@@ -25,8 +25,8 @@ impl TextFile {
         TextFile { path: path.into(), text: text.into() }
     }
 
-    pub fn ends_with(&self, ending: &str) -> bool {
-        self.path.ends_with(ending)
+    pub fn ends_with(&self, suffix: &str) -> bool {
+        self.path.ends_with(suffix)
     }
 }
 
@@ -44,7 +44,7 @@ pub fn target(root: &Path) -> PathBuf {
 }
 
 /// Returns the path of the CLI's debug build.
-pub fn program(root: &Path) -> PathBuf {
+pub fn debug_cli(root: &Path) -> PathBuf {
     target(root).join("debug/leasehold")
 }
 
@@ -53,7 +53,7 @@ pub fn program(root: &Path) -> PathBuf {
 /// # Errors
 /// Fails on an I/O error.
 pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     let mut folders = vec![root.to_path_buf()];
     while let Some(folder) = folders.pop() {
         let entries = match fs::read_dir(folder) {
@@ -65,21 +65,21 @@ pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             // Skip symlinks to directories, whose files are found at their real location.
-            if SKIPPED.contains(&name.as_str()) || (path.is_symlink() && path.is_dir()) {
+            if IGNORED_DIRS.contains(&name.as_str()) || (path.is_symlink() && path.is_dir()) {
                 continue;
             }
             if path.is_dir() {
                 folders.push(path);
             } else if let Ok(text) = fs::read_to_string(&path) {
-                found.push(TextFile::new(relative(root, &path), text));
+                files.push(TextFile::new(relative_path(root, &path), text));
             }
         }
     }
-    found.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(found)
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(files)
 }
 
-fn relative(root: &Path, path: &Path) -> String {
+fn relative_path(root: &Path, path: &Path) -> String {
     let path = path.strip_prefix(root).unwrap_or(path);
     path.components().map(|part| part.as_os_str().to_string_lossy()).collect::<Vec<_>>().join("/")
 }
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tree_has_this_file_and_nothing_built() {
+    fn text_files_include_sources_but_not_build_output() {
         let files = text_files(&root()).unwrap();
 
         assert!(files.iter().any(|file| file.path == "xtask/src/tree.rs"));

@@ -16,26 +16,26 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-const WORKER: &str = "LEASEHOLD_TEST_METRICS";
-const LONG: Duration = Duration::from_secs(60);
+const WORKER_ENV: &str = "LEASEHOLD_TEST_METRICS";
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The number of attempts of each kind per process. The three processes make 1000 in total.
-const PLAIN: [usize; 3] = [182, 181, 181];
-const REFUSED: usize = 60;
+const UNCONTENDED: [usize; 3] = [182, 181, 181];
+const REJECTED: usize = 60;
 const TIMED_OUT: usize = 20;
 const CANCELLED: usize = 10;
-const ENDED: usize = 5;
+const EXPIRED: usize = 5;
 const REVOKED: usize = 2;
 const DETACHED: usize = 3;
 const NEAR_MAX_HOLD: usize = 2;
 const SHARED: usize = 30;
-const IN_LINE: usize = 20;
+const QUEUED: usize = 20;
 
-struct Seen(Scrape);
+struct Stats(Scrape);
 
-impl Seen {
-    fn parse(text: &str) -> Seen {
-        Seen(Scrape::parse(text.lines().map(|line| Ok(line.to_owned()))).unwrap())
+impl Stats {
+    fn parse(text: &str) -> Stats {
+        Stats(Scrape::parse(text.lines().map(|line| Ok(line.to_owned()))).unwrap())
     }
 
     /// Sums all series that have this name and these labels.
@@ -57,38 +57,38 @@ impl Seen {
     }
 
     /// Asserts the equations between the totals, which must hold unless an attempt is in progress.
-    fn adds_up(&self) {
-        let all = |name: &str| self.count(name, &[]);
+    fn assert_consistent(&self) {
+        let total = |name: &str| self.count(name, &[]);
         let (attempts, grants, failures) = (
-            all("leasehold_attempts_total"),
-            all("leasehold_grants_total"),
-            all("leasehold_failures_total"),
+            total("leasehold_attempts_total"),
+            total("leasehold_grants_total"),
+            total("leasehold_failures_total"),
         );
-        assert_eq!(attempts, grants + failures + all("leasehold_waiting"));
-        let ended = all("leasehold_releases_total")
-            + all("leasehold_losses_total")
-            + all("leasehold_detached_total");
-        assert_eq!(grants, ended + all("leasehold_held"));
-        assert_eq!(all("leasehold_hold_seconds_count"), ended);
-        assert_eq!(all("leasehold_acquire_seconds_count"), grants + failures);
+        assert_eq!(attempts, grants + failures + total("leasehold_waiting"));
+        let finished = total("leasehold_releases_total")
+            + total("leasehold_losses_total")
+            + total("leasehold_detached_total");
+        assert_eq!(grants, finished + total("leasehold_held"));
+        assert_eq!(total("leasehold_hold_seconds_count"), finished);
+        assert_eq!(total("leasehold_acquire_seconds_count"), grants + failures);
         assert_eq!(
             self.count("leasehold_acquire_seconds_count", &[("outcome", "granted")]),
             grants
         );
         assert_eq!(
-            all("leasehold_release_seconds_count") + all("leasehold_hand_offs_total"),
-            all("leasehold_releases_total")
+            total("leasehold_release_seconds_count") + total("leasehold_hand_offs_total"),
+            total("leasehold_releases_total")
         );
     }
 
-    fn success(&self) -> f64 {
+    fn success_ratio(&self) -> f64 {
         let grants = self.sum("leasehold_grants_total", &[]);
-        let spent = self.sum("leasehold_failures_total", &[("cause", "spent")]);
-        grants / (grants + self.sum("leasehold_failures_total", &[]) - spent)
+        let too_late = self.sum("leasehold_failures_total", &[("cause", "spent")]);
+        grants / (grants + self.sum("leasehold_failures_total", &[]) - too_late)
     }
 }
 
-fn prometheus() -> (Arc<Metrics>, PrometheusHandle) {
+fn prometheus_metrics() -> (Arc<Metrics>, PrometheusHandle) {
     let recorder =
         PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS).unwrap().build_recorder();
     let handle = recorder.handle();
@@ -96,16 +96,16 @@ fn prometheus() -> (Arc<Metrics>, PrometheusHandle) {
 }
 
 /// Polls the metrics until `condition` is true.
-async fn rendered(handle: &PrometheusHandle, wanted: impl Fn(&Seen) -> bool) -> Seen {
-    let begun = Instant::now();
+async fn poll(handle: &PrometheusHandle, condition: impl Fn(&Stats) -> bool) -> Stats {
+    let start = Instant::now();
     loop {
-        let seen = Seen::parse(&handle.render());
-        if wanted(&seen) {
+        let stats = Stats::parse(&handle.render());
+        if condition(&stats) {
             // The metrics are read one by one, so the totals agree only if nothing changed
             // meanwhile.
-            return Seen::parse(&handle.render());
+            return Stats::parse(&handle.render());
         }
-        assert!(begun.elapsed() < LONG, "timed out with these metrics:\n{}", handle.render());
+        assert!(start.elapsed() < TIMEOUT, "timed out with these metrics:\n{}", handle.render());
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -113,25 +113,25 @@ async fn rendered(handle: &PrometheusHandle, wanted: impl Fn(&Seen) -> bool) -> 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn what_three_processes_did_on_redis_is_counted_exactly() {
+fn counts_of_three_processes_are_exact_on_redis() {
     let server = leasehold_testkit::redis::RedisServer::start();
-    three_processes(&server.url());
+    run_three_workers(&server.url());
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn what_three_processes_did_on_sqlite_is_counted_exactly() {
+fn counts_of_three_processes_are_exact_on_sqlite() {
     let directory = tempfile::tempdir().unwrap();
-    three_processes(&format!("sqlite:{}", directory.path().join("locks.db").display()));
+    run_three_workers(&format!("sqlite:{}", directory.path().join("locks.db").display()));
 }
 
-fn three_processes(url: &str) {
+fn run_three_workers(url: &str) {
     let start = |number: usize| {
         let mut worker = Command::new(env::current_exe().unwrap());
         worker
             .args(child::arguments(module_path!(), "worker_process"))
             .args(["--nocapture"])
-            .env(WORKER, format!("{number} {url}"));
+            .env(WORKER_ENV, format!("{number} {url}"));
         worker.stdout(Stdio::piped()).spawn().unwrap()
     };
     let workers: Vec<Child> = (0..3).map(start).collect();
@@ -140,130 +140,130 @@ fn three_processes(url: &str) {
         let output = worker.wait_with_output().unwrap();
         assert!(output.status.success(), "worker {number}: {}", output.status);
         // The output of the test harness comes before and after the metrics.
-        let all = String::from_utf8(output.stdout).unwrap();
-        let own = all.split("-----").nth(1).expect("a worker prints its metrics");
-        let seen = Seen::parse(own);
-        seen.adds_up();
-        assert_eq!(seen.sum("leasehold_success_ratio", &[]), seen.success());
-        text.push_str(own);
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let metrics = stdout.split("-----").nth(1).expect("a worker prints its metrics");
+        let stats = Stats::parse(metrics);
+        stats.assert_consistent();
+        assert_eq!(stats.sum("leasehold_success_ratio", &[]), stats.success_ratio());
+        text.push_str(metrics);
     }
-    all_of_them(&Seen::parse(&text));
+    assert_totals(&Stats::parse(&text));
 }
 
-fn all_of_them(seen: &Seen) {
-    let plain: usize = PLAIN.iter().sum();
-    let losses = 3 * (ENDED + REVOKED);
-    let releases = plain + 3 * (NEAR_MAX_HOLD + SHARED + IN_LINE);
-    let is = |name: &str, labels: &[(&str, &str)], wanted: usize| {
-        assert_eq!(seen.count(name, labels), wanted, "{name} {labels:?}")
+fn assert_totals(stats: &Stats) {
+    let uncontended: usize = UNCONTENDED.iter().sum();
+    let losses = 3 * (EXPIRED + REVOKED);
+    let releases = uncontended + 3 * (NEAR_MAX_HOLD + SHARED + QUEUED);
+    let check = |name: &str, labels: &[(&str, &str)], expected: usize| {
+        assert_eq!(stats.count(name, labels), expected, "{name} {labels:?}")
     };
-    is("leasehold_attempts_total", &[], 1000);
-    is("leasehold_grants_total", &[], releases + losses + 3 * DETACHED);
-    is("leasehold_failures_total", &[], 3 * (REFUSED + TIMED_OUT + CANCELLED));
-    is("leasehold_failures_total", &[("cause", "held")], 3 * REFUSED);
-    is("leasehold_failures_total", &[("cause", "timeout")], 3 * TIMED_OUT);
-    is("leasehold_failures_total", &[("cause", "cancelled")], 3 * CANCELLED);
-    is("leasehold_releases_total", &[("answer", "released")], releases);
-    is("leasehold_releases_total", &[], releases);
-    is("leasehold_losses_total", &[("cause", "ended")], 3 * ENDED);
-    is("leasehold_losses_total", &[], losses);
-    is("leasehold_detached_total", &[], 3 * DETACHED);
-    is("leasehold_near_max_hold_total", &[], 3 * NEAR_MAX_HOLD);
-    is("leasehold_waiting", &[], 0);
-    is("leasehold_held", &[], 0);
-    is("leasehold_acquire_seconds_count", &[("outcome", "held")], 3 * REFUSED);
-    is("leasehold_acquire_seconds_count", &[("outcome", "timeout")], 3 * TIMED_OUT);
-    is("leasehold_acquire_seconds_count", &[("outcome", "cancelled")], 3 * CANCELLED);
-    is("leasehold_acquire_seconds_count", &[], 1000);
-    is("leasehold_hold_seconds_count", &[], releases + losses + 3 * DETACHED);
-    assert!(seen.count("leasehold_hand_offs_total", &[]) > 0, "no local hand-off was counted");
+    check("leasehold_attempts_total", &[], 1000);
+    check("leasehold_grants_total", &[], releases + losses + 3 * DETACHED);
+    check("leasehold_failures_total", &[], 3 * (REJECTED + TIMED_OUT + CANCELLED));
+    check("leasehold_failures_total", &[("cause", "held")], 3 * REJECTED);
+    check("leasehold_failures_total", &[("cause", "timeout")], 3 * TIMED_OUT);
+    check("leasehold_failures_total", &[("cause", "cancelled")], 3 * CANCELLED);
+    check("leasehold_releases_total", &[("answer", "released")], releases);
+    check("leasehold_releases_total", &[], releases);
+    check("leasehold_losses_total", &[("cause", "ended")], 3 * EXPIRED);
+    check("leasehold_losses_total", &[], losses);
+    check("leasehold_detached_total", &[], 3 * DETACHED);
+    check("leasehold_near_max_hold_total", &[], 3 * NEAR_MAX_HOLD);
+    check("leasehold_waiting", &[], 0);
+    check("leasehold_held", &[], 0);
+    check("leasehold_acquire_seconds_count", &[("outcome", "held")], 3 * REJECTED);
+    check("leasehold_acquire_seconds_count", &[("outcome", "timeout")], 3 * TIMED_OUT);
+    check("leasehold_acquire_seconds_count", &[("outcome", "cancelled")], 3 * CANCELLED);
+    check("leasehold_acquire_seconds_count", &[], 1000);
+    check("leasehold_hold_seconds_count", &[], releases + losses + 3 * DETACHED);
+    assert!(stats.count("leasehold_hand_offs_total", &[]) > 0, "no local hand-off was counted");
     // Each timed-out wait and each fixed lease must have added a measurable duration.
     assert!(
-        seen.sum("leasehold_acquire_seconds_sum", &[("outcome", "timeout")])
+        stats.sum("leasehold_acquire_seconds_sum", &[("outcome", "timeout")])
             >= 3.0 * TIMED_OUT as f64 * 0.005
     );
-    assert!(seen.sum("leasehold_hold_seconds_sum", &[]) >= 3.0 * ENDED as f64 * 0.3);
+    assert!(stats.sum("leasehold_hold_seconds_sum", &[]) >= 3.0 * EXPIRED as f64 * 0.3);
 }
 
 #[test]
 #[ignore = "the entry point of a child process"]
-fn a_process_at_work() {
-    let Ok(told) = env::var(WORKER) else { return };
-    let (number, url) = told.split_once(' ').unwrap();
+fn worker_process() {
+    let Ok(args) = env::var(WORKER_ENV) else { return };
+    let (number, url) = args.split_once(' ').unwrap();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let text = runtime.block_on(work(number.parse().unwrap(), url));
+    let text = runtime.block_on(run_workload(number.parse().unwrap(), url));
     println!("-----\n{text}\n-----");
 }
 
-async fn work(number: usize, url: &str) -> String {
-    let (metrics, handle) = prometheus();
+async fn run_workload(number: usize, url: &str) -> String {
+    let (metrics, handle) = prometheus_metrics();
     let client = Client::builder().observer(metrics).connect(url).await.unwrap();
     let other = Client::connect(url).await.unwrap();
     let lock = |client: &Client, name: &str| client.mutex(format!("{name}:{number}")).unwrap();
     let blocker = lock(&other, "held").acquire().await.unwrap();
-    for _ in 0..PLAIN[number] {
+    for _ in 0..UNCONTENDED[number] {
         lock(&client, "plain").acquire().await.unwrap().release().await.unwrap();
     }
-    for _ in 0..REFUSED {
+    for _ in 0..REJECTED {
         assert!(lock(&client, "held").try_acquire().await.unwrap().is_none());
     }
-    for at in 0..TIMED_OUT {
+    for i in 0..TIMED_OUT {
         // Half of the waits are in the local queue, half are not.
-        let waits = lock(&client, "held")
-            .local_queue(at % 2 == 0)
+        let result = lock(&client, "held")
+            .local_queue(i % 2 == 0)
             .acquire_timeout(Duration::from_millis(50))
             .await;
-        assert!(waits.unwrap().is_none());
+        assert!(result.unwrap().is_none());
     }
-    for at in 0..CANCELLED {
-        let waits = timeout(
+    for i in 0..CANCELLED {
+        let result = timeout(
             Duration::from_millis(20),
-            lock(&client, "held").local_queue(at % 2 == 0).acquire(),
+            lock(&client, "held").local_queue(i % 2 == 0).acquire(),
         )
         .await;
-        assert!(waits.is_err());
+        assert!(result.is_err());
     }
-    for at in 0..ENDED {
-        let fixed = lock(&client, &format!("fixed:{at}"))
+    for i in 0..EXPIRED {
+        let fixed = lock(&client, &format!("fixed:{i}"))
             .ttl(Duration::from_millis(400))
             .renew(Renewal::Off);
         let guard = fixed.acquire().await.unwrap();
         assert_eq!(guard.lost().await, LostWhy::Ended);
     }
-    for at in 0..REVOKED {
-        let guard = lock(&client, &format!("revoked:{at}"))
+    for i in 0..REVOKED {
+        let guard = lock(&client, &format!("revoked:{i}"))
             .ttl(Duration::from_secs(2))
             .acquire()
             .await
             .unwrap();
         assert_eq!(other.revoke(guard.resource().as_str(), true).await.unwrap(), 1);
-        timeout(LONG, guard.lost()).await.unwrap();
+        timeout(TIMEOUT, guard.lost()).await.unwrap();
     }
-    for at in 0..DETACHED {
-        let guard = lock(&client, &format!("detached:{at}")).acquire().await.unwrap();
+    for i in 0..DETACHED {
+        let guard = lock(&client, &format!("detached:{i}")).acquire().await.unwrap();
         guard.detach().await.unwrap();
     }
-    for at in 0..NEAR_MAX_HOLD {
-        let limited = lock(&client, &format!("limited:{at}")).max_hold(Duration::from_millis(300));
+    for i in 0..NEAR_MAX_HOLD {
+        let limited = lock(&client, &format!("limited:{i}")).max_hold(Duration::from_millis(300));
         let guard = limited.acquire().await.unwrap();
-        rendered(&handle, |seen| seen.count("leasehold_near_max_hold_total", &[]) == at + 1).await;
+        poll(&handle, |stats| stats.count("leasehold_near_max_hold_total", &[]) == i + 1).await;
         guard.release().await.unwrap();
     }
     for _ in 0..SHARED {
         client.mutex("shared").unwrap().acquire().await.unwrap().release().await.unwrap();
     }
-    in_line(&lock(&client, "line")).await;
+    contend_locally(&lock(&client, "line")).await;
     blocker.release().await.unwrap();
-    let quiet = |seen: &Seen| {
-        seen.count("leasehold_held", &[]) == 0 && seen.count("leasehold_waiting", &[]) == 0
+    let is_idle = |stats: &Stats| {
+        stats.count("leasehold_held", &[]) == 0 && stats.count("leasehold_waiting", &[]) == 0
     };
-    rendered(&handle, quiet).await;
+    poll(&handle, is_idle).await;
     handle.render()
 }
 
 /// Runs many tasks of one client, which hand the lock off in its local queue.
-async fn in_line(lock: &Mutex) {
+async fn contend_locally(lock: &Mutex) {
     let task = |lock: Mutex| {
         tokio::spawn(async move {
             let guard = lock.acquire().await.unwrap();
@@ -271,13 +271,13 @@ async fn in_line(lock: &Mutex) {
             guard.release().await.unwrap();
         })
     };
-    let tasks: Vec<_> = (0..IN_LINE).map(|_| task(lock.clone())).collect();
+    let tasks: Vec<_> = (0..QUEUED).map(|_| task(lock.clone())).collect();
     for task in tasks {
-        timeout(LONG, task).await.unwrap().unwrap();
+        timeout(TIMEOUT, task).await.unwrap().unwrap();
     }
 }
 
-async fn client_of(store: &MemoryStore, observers: &[Arc<dyn Observer>]) -> Client {
+async fn new_client(store: &MemoryStore, observers: &[Arc<dyn Observer>]) -> Client {
     let engine = store.clone();
     let connect =
         |context: Context| async move { Ok::<Arc<dyn Engine>, Error>(engine.engine(context)) };
@@ -287,7 +287,7 @@ async fn client_of(store: &MemoryStore, observers: &[Arc<dyn Observer>]) -> Clie
     builder.connect_with(connect).await.unwrap()
 }
 
-fn play<F: Future<Output = ()>>(test: F) {
+fn block_on<F: Future<Output = ()>>(test: F) {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -297,86 +297,86 @@ fn play<F: Future<Output = ()>>(test: F) {
 }
 
 #[test]
-fn renewals_doubt_and_failures_are_counted_by_cause() {
-    play(async {
-        let (metrics, handle) = prometheus();
+fn renewals_and_failures_are_counted_by_cause() {
+    block_on(async {
+        let (metrics, handle) = prometheus_metrics();
         let store = MemoryStore::new();
-        let client = client_of(&store, &[metrics]).await;
-        let short = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_millis(600));
-        let guard = short("a").acquire().await.unwrap();
-        rendered(&handle, |seen| seen.count("leasehold_renewals_total", &[]) >= 2).await;
+        let client = new_client(&store, &[metrics]).await;
+        let short_lock = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_millis(600));
+        let guard = short_lock("a").acquire().await.unwrap();
+        poll(&handle, |stats| stats.count("leasehold_renewals_total", &[]) >= 2).await;
         store.fail(Some(Error::unavailable("the store is loading")));
-        assert!(short("b").try_acquire().await.is_err());
-        assert_eq!(timeout(LONG, guard.lost()).await.unwrap(), LostWhy::Expired);
+        assert!(short_lock("b").try_acquire().await.is_err());
+        assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LostWhy::Expired);
         store.fail(None);
         drop(guard);
-        let seen = rendered(&handle, |seen| {
-            seen.count("leasehold_losses_total", &[("cause", "expired")]) == 1
+        let stats = poll(&handle, |stats| {
+            stats.count("leasehold_losses_total", &[("cause", "expired")]) == 1
         })
         .await;
-        assert!(seen.count("leasehold_renewal_failures_total", &[("cause", "unavailable")]) > 0);
-        assert_eq!(seen.count("leasehold_in_doubt_total", &[]), 1);
-        assert_eq!(seen.count("leasehold_recovered_total", &[]), 0);
-        assert_eq!(seen.count("leasehold_failures_total", &[("cause", "unavailable")]), 1);
+        assert!(stats.count("leasehold_renewal_failures_total", &[("cause", "unavailable")]) > 0);
+        assert_eq!(stats.count("leasehold_in_doubt_total", &[]), 1);
+        assert_eq!(stats.count("leasehold_recovered_total", &[]), 0);
+        assert_eq!(stats.count("leasehold_failures_total", &[("cause", "unavailable")]), 1);
         assert_eq!(
-            seen.count("leasehold_releases_total", &[]),
+            stats.count("leasehold_releases_total", &[]),
             0,
             "a lost hold must not also count as released"
         );
-        assert_eq!(seen.sum("leasehold_success_ratio", &[]), 0.5);
-        seen.adds_up();
+        assert_eq!(stats.sum("leasehold_success_ratio", &[]), 0.5);
+        stats.assert_consistent();
     });
 }
 
 #[test]
-fn what_is_held_and_what_waits_is_shown_while_it_lasts() {
-    play(async {
-        let (metrics, handle) = prometheus();
-        let client = client_of(&MemoryStore::new(), &[metrics]).await;
+fn gauges_track_holders_and_waiters() {
+    block_on(async {
+        let (metrics, handle) = prometheus_metrics();
+        let client = new_client(&MemoryStore::new(), &[metrics]).await;
         let lock = client.mutex("a").unwrap();
         let guard = lock.acquire().await.unwrap();
         // Each task releases the lock itself, since the tasks may queue in any order.
         let wait = |lock: Mutex| {
             tokio::spawn(async move { lock.acquire().await.unwrap().release().await })
         };
-        let waits: Vec<_> = (0..7).map(|_| wait(lock.clone())).collect();
-        let seen = rendered(&handle, |seen| seen.count("leasehold_waiting", &[]) == 7).await;
-        assert_eq!(seen.count("leasehold_held", &[]), 1);
-        seen.adds_up();
+        let waiters: Vec<_> = (0..7).map(|_| wait(lock.clone())).collect();
+        let stats = poll(&handle, |stats| stats.count("leasehold_waiting", &[]) == 7).await;
+        assert_eq!(stats.count("leasehold_held", &[]), 1);
+        stats.assert_consistent();
         drop(guard);
-        for wait in waits {
-            timeout(LONG, wait).await.unwrap().unwrap().unwrap();
+        for wait in waiters {
+            timeout(TIMEOUT, wait).await.unwrap().unwrap().unwrap();
         }
-        let seen = rendered(&handle, |seen| seen.count("leasehold_held", &[]) == 0).await;
+        let stats = poll(&handle, |stats| stats.count("leasehold_held", &[]) == 0).await;
         assert_eq!(
-            (seen.count("leasehold_waiting", &[]), seen.count("leasehold_releases_total", &[])),
+            (stats.count("leasehold_waiting", &[]), stats.count("leasehold_releases_total", &[])),
             (0, 8)
         );
-        let mean = seen.sum("leasehold_hold_seconds_sum", &[]) / 8.0;
-        assert!((seen.sum("leasehold_mean_hold_seconds", &[]) - mean).abs() < 1e-9, "{mean}");
-        seen.adds_up();
+        let mean = stats.sum("leasehold_hold_seconds_sum", &[]) / 8.0;
+        assert!((stats.sum("leasehold_mean_hold_seconds", &[]) - mean).abs() < 1e-9, "{mean}");
+        stats.assert_consistent();
     });
 }
 
 #[test]
-fn resources_are_counted_by_group_and_never_by_name() {
-    play(async {
+fn resources_are_counted_by_group_not_by_name() {
+    block_on(async {
         let recorder = PrometheusBuilder::new().build_recorder();
         let handle = recorder.handle();
         let kind = |name: &ResourceName| name.as_str().split(':').next().unwrap().to_owned();
         let client =
-            client_of(&MemoryStore::new(), &[Arc::new(Metrics::on(Arc::new(recorder)).by(kind))])
+            new_client(&MemoryStore::new(), &[Arc::new(Metrics::on(Arc::new(recorder)).by(kind))])
                 .await;
         for name in ["order:1:pay", "order:2:pay", "user:7:mail"] {
             client.mutex(name).unwrap().acquire().await.unwrap().release().await.unwrap();
         }
-        let seen = rendered(&handle, |seen| seen.count("leasehold_releases_total", &[]) == 3).await;
-        assert_eq!(seen.count("leasehold_grants_total", &[("group", "order")]), 2);
-        assert_eq!(seen.count("leasehold_grants_total", &[("group", "user")]), 1);
+        let stats = poll(&handle, |stats| stats.count("leasehold_releases_total", &[]) == 3).await;
+        assert_eq!(stats.count("leasehold_grants_total", &[("group", "order")]), 2);
+        assert_eq!(stats.count("leasehold_grants_total", &[("group", "user")]), 1);
         assert!(!handle.render().contains("pay"), "{}", handle.render());
-        for at in 0..1000 {
+        for i in 0..1000 {
             client
-                .mutex(format!("{at}:x"))
+                .mutex(format!("{i}:x"))
                 .unwrap()
                 .acquire()
                 .await
@@ -385,44 +385,44 @@ fn resources_are_counted_by_group_and_never_by_name() {
                 .await
                 .unwrap();
         }
-        let seen =
-            rendered(&handle, |seen| seen.count("leasehold_releases_total", &[]) == 1003).await;
-        let groups = seen
+        let stats =
+            poll(&handle, |stats| stats.count("leasehold_releases_total", &[]) == 1003).await;
+        let groups = stats
             .0
             .samples
             .iter()
             .filter(|sample| sample.metric == "leasehold_grants_total")
             .count();
         assert_eq!(groups, 200);
-        assert_eq!(seen.count("leasehold_grants_total", &[("group", "(rest)")]), 1003 - 3 - 197);
+        assert_eq!(stats.count("leasehold_grants_total", &[("group", "(rest)")]), 1003 - 3 - 197);
     });
 }
 
 /// Makes one random attempt, which may be cancelled or outlast its lease. `random(n)` is below `n`.
-async fn visit(client: &Client, mut roll: impl FnMut(u64) -> u64) {
-    let lock = client.mutex("a").unwrap().local_queue(roll(3) > 0);
-    let lock = match roll(4) {
+async fn random_attempt(client: &Client, mut random: impl FnMut(u64) -> u64) {
+    let lock = client.mutex("a").unwrap().local_queue(random(3) > 0);
+    let lock = match random(4) {
         0 => lock.ttl(Duration::from_millis(400)).renew(Renewal::Off),
         1 => {
             lock.ttl(Duration::from_millis(500)).full_ttl(true).max_hold(Duration::from_millis(50))
         }
         _ => lock.ttl(Duration::from_millis(600)),
     };
-    let guard = match roll(5) {
-        0 => timeout(Duration::from_micros(roll(30_000)), lock.acquire())
+    let guard = match random(5) {
+        0 => timeout(Duration::from_micros(random(30_000)), lock.acquire())
             .await
             .ok()
-            .map(|got| got.unwrap()),
-        1 => lock.acquire_timeout(Duration::from_micros(roll(60_000))).await.ok().flatten(),
+            .map(|result| result.unwrap()),
+        1 => lock.acquire_timeout(Duration::from_micros(random(60_000))).await.ok().flatten(),
         2 => lock.try_acquire().await.ok().flatten(),
-        _ => timeout(Duration::from_millis(roll(2_000)), lock.acquire())
+        _ => timeout(Duration::from_millis(random(2_000)), lock.acquire())
             .await
             .ok()
-            .map(|got| got.unwrap()),
+            .map(|result| result.unwrap()),
     };
     let Some(guard) = guard else { return };
-    sleep(Duration::from_millis(if roll(20) == 0 { roll(600) } else { roll(3) })).await;
-    match roll(30) {
+    sleep(Duration::from_millis(if random(20) == 0 { random(600) } else { random(3) })).await;
+    match random(30) {
         0 => drop(guard.detach().await),
         1..10 => drop(guard),
         _ => drop(guard.release().await),
@@ -430,23 +430,23 @@ async fn visit(client: &Client, mut roll: impl FnMut(u64) -> u64) {
 }
 
 #[test]
-fn in_trouble_the_sums_agree_all_the_same() {
-    play(async {
-        let (metrics, handle) = prometheus();
+fn totals_agree_under_faults() {
+    block_on(async {
+        let (metrics, handle) = prometheus_metrics();
         let store = MemoryStore::new();
         let metrics: [Arc<dyn Observer>; 1] = [metrics];
-        let clients = [client_of(&store, &metrics).await, client_of(&store, &metrics).await];
-        let over = Arc::new(AtomicUsize::new(0));
+        let clients = [new_client(&store, &metrics).await, new_client(&store, &metrics).await];
+        let stop = Arc::new(AtomicUsize::new(0));
         let task = |number: u64| {
-            let (client, over) = (clients[number as usize % 2].clone(), Arc::clone(&over));
+            let (client, stop) = (clients[number as usize % 2].clone(), Arc::clone(&stop));
             tokio::spawn(async move {
                 let mut state = number * 7_919 + 1;
-                while over.load(Ordering::SeqCst) == 0 {
-                    visit(&client, |sides| {
+                while stop.load(Ordering::SeqCst) == 0 {
+                    random_attempt(&client, |bound| {
                         state ^= state << 13;
                         state ^= state >> 7;
                         state ^= state << 17;
-                        (state >> 20) % sides.max(1)
+                        (state >> 20) % bound.max(1)
                     })
                     .await;
                 }
@@ -465,22 +465,22 @@ fn in_trouble_the_sums_agree_all_the_same() {
             store.fail(None);
             store.thaw();
         }
-        over.store(1, Ordering::SeqCst);
+        stop.store(1, Ordering::SeqCst);
         for task in tasks {
-            timeout(LONG, task).await.unwrap().unwrap();
+            timeout(TIMEOUT, task).await.unwrap().unwrap();
         }
         // Make sure that there is at least one loss and one detached hold.
         let last =
             clients[0].mutex("b").unwrap().ttl(Duration::from_millis(400)).renew(Renewal::Off);
         last.acquire().await.unwrap().lost().await;
         clients[0].mutex("c").unwrap().acquire().await.unwrap().detach().await.unwrap();
-        let quiet = |seen: &Seen| {
-            seen.sum("leasehold_held", &[]) == 0.0 && seen.sum("leasehold_waiting", &[]) == 0.0
+        let is_idle = |stats: &Stats| {
+            stats.sum("leasehold_held", &[]) == 0.0 && stats.sum("leasehold_waiting", &[]) == 0.0
         };
-        let seen = rendered(&handle, quiet).await;
-        seen.adds_up();
-        assert_eq!(seen.sum("leasehold_success_ratio", &[]), seen.success());
-        let least = [
+        let stats = poll(&handle, is_idle).await;
+        stats.assert_consistent();
+        assert_eq!(stats.sum("leasehold_success_ratio", &[]), stats.success_ratio());
+        let minimums = [
             ("attempts", 100),
             ("grants", 20),
             ("failures", 5),
@@ -488,16 +488,16 @@ fn in_trouble_the_sums_agree_all_the_same() {
             ("releases", 10),
             ("detached", 1),
         ];
-        for (name, least) in least {
-            assert!(seen.count(&format!("leasehold_{name}_total"), &[]) >= least, "{name}");
+        for (name, min) in minimums {
+            assert!(stats.count(&format!("leasehold_{name}_total"), &[]) >= min, "{name}");
         }
     });
 }
 
 /// Counts its events and panics on each. The flag is the value of `is_prompt`.
-struct Sick(AtomicUsize, bool);
+struct Panicking(AtomicUsize, bool);
 
-impl Observer for Sick {
+impl Observer for Panicking {
     fn saw(&self, _: &Observed) {
         self.0.fetch_add(1, Ordering::SeqCst);
         panic!("this observer panics on purpose");
@@ -509,22 +509,23 @@ impl Observer for Sick {
 }
 
 #[test]
-fn a_sick_observer_harms_neither_the_lock_nor_the_other_observers() {
-    play(async {
-        let (metrics, handle) = prometheus();
-        let (prompt, slow) =
-            (Arc::new(Sick(AtomicUsize::new(0), true)), Arc::new(Sick(AtomicUsize::new(0), false)));
-        let observers: [Arc<dyn Observer>; 3] = [prompt.clone(), slow.clone(), metrics];
-        let client = client_of(&MemoryStore::new(), &observers).await;
+fn panicking_observer_affects_no_lock_or_observer() {
+    block_on(async {
+        let (metrics, handle) = prometheus_metrics();
+        let (inline, queued) = (
+            Arc::new(Panicking(AtomicUsize::new(0), true)),
+            Arc::new(Panicking(AtomicUsize::new(0), false)),
+        );
+        let observers: [Arc<dyn Observer>; 3] = [inline.clone(), queued.clone(), metrics];
+        let client = new_client(&MemoryStore::new(), &observers).await;
         for _ in 0..3 {
             client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
         }
-        let seen = rendered(&handle, |seen| seen.count("leasehold_releases_total", &[]) == 3).await;
-        seen.adds_up();
+        let stats = poll(&handle, |stats| stats.count("leasehold_releases_total", &[]) == 3).await;
+        stats.assert_consistent();
         // Panics are slow, so a lease may have been renewed too.
-        let events = prompt.0.load(Ordering::SeqCst);
+        let events = inline.0.load(Ordering::SeqCst);
         assert!(events >= 9, "an inline observer must have seen every event, got {events}");
-        rendered(&handle, |_| slow.0.load(Ordering::SeqCst) == prompt.0.load(Ordering::SeqCst))
-            .await;
+        poll(&handle, |_| queued.0.load(Ordering::SeqCst) == inline.0.load(Ordering::SeqCst)).await;
     });
 }

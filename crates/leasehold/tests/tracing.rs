@@ -17,9 +17,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Instrument, Metadata, Subscriber};
 
 /// Records each event as `LEVEL message field=value …`.
-struct Notes;
+struct Recorder;
 
-static NOTES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static EVENTS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Each span's name, and its parent's name and fields. A span's id is its index plus one.
 static SPANS: Mutex<Vec<Line>> = Mutex::new(Vec::new());
@@ -28,9 +28,9 @@ thread_local! {
     static ENTERED: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
 }
 
-fn current_span() -> String {
-    let at = ENTERED.with_borrow(|entered| entered.last().copied());
-    at.map_or(String::new(), |at| SPANS.lock().unwrap()[at].0.clone())
+fn current_span_name() -> String {
+    let index = ENTERED.with_borrow(|entered| entered.last().copied());
+    index.map_or(String::new(), |index| SPANS.lock().unwrap()[index].0.clone())
 }
 
 /// An event's message or a span's name, and its formatted fields.
@@ -46,13 +46,13 @@ impl Visit for Line {
     }
 }
 
-impl Subscriber for Notes {
+impl Subscriber for Recorder {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == "leasehold"
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
-        let mut line = Line(span.metadata().name().into(), format!(" in {}", current_span()));
+        let mut line = Line(span.metadata().name().into(), format!(" in {}", current_span_name()));
         span.record(&mut line);
         let mut spans = SPANS.lock().unwrap();
         spans.push(line);
@@ -68,7 +68,7 @@ impl Subscriber for Notes {
     fn event(&self, event: &Event<'_>) {
         let mut line = Line(String::new(), String::new());
         event.record(&mut line);
-        NOTES.lock().unwrap().push(format!("{} {}{}", event.metadata().level(), line.0, line.1));
+        EVENTS.lock().unwrap().push(format!("{} {}{}", event.metadata().level(), line.0, line.1));
     }
 
     fn enter(&self, id: &Id) {
@@ -81,41 +81,41 @@ impl Subscriber for Notes {
 }
 
 /// Returns the events of `resource`, once the latest one contains `last`.
-async fn lines(resource: &str, last: &str) -> Vec<String> {
-    let begun = Instant::now();
+async fn wait_for_events(resource: &str, last: &str) -> Vec<String> {
+    let start = Instant::now();
     loop {
-        let about = format!("resource=\"{resource}\"");
+        let field = format!("resource=\"{resource}\"");
         let lines: Vec<String> =
-            NOTES.lock().unwrap().iter().filter(|line| line.contains(&about)).cloned().collect();
+            EVENTS.lock().unwrap().iter().filter(|line| line.contains(&field)).cloned().collect();
         if lines.last().is_some_and(|line| line.contains(last)) {
             return lines;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "timed out before {last}: {lines:#?}");
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out before {last}: {lines:#?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn client_of(store: &MemoryStore) -> Client {
+async fn new_client(store: &MemoryStore) -> Client {
     static ONCE: OnceLock<()> = OnceLock::new();
-    ONCE.get_or_init(|| tracing::subscriber::set_global_default(Notes).unwrap());
+    ONCE.get_or_init(|| tracing::subscriber::set_global_default(Recorder).unwrap());
     let engine = store.clone();
     let connect =
         |context: Context| async move { Ok::<Arc<dyn Engine>, Error>(engine.engine(context)) };
     Client::builder().observer(Arc::new(Tracing)).connect_with(connect).await.unwrap()
 }
 
-fn heads(lines: &[String]) -> Vec<&str> {
+fn messages(lines: &[String]) -> Vec<&str> {
     lines.iter().map(|line| line.split(" resource=").next().unwrap()).collect()
 }
 
 #[tokio::test]
-async fn an_ordinary_hold_is_told_at_debug_with_its_claim_and_its_token() {
-    let client = client_of(&MemoryStore::new()).await;
+async fn hold_is_logged_at_debug_with_claim_and_token() {
+    let client = new_client(&MemoryStore::new()).await;
     let guard = client.mutex("ordinary").unwrap().acquire().await.unwrap();
     let (claim, token) = (guard.claim(), guard.token());
     guard.release().await.unwrap();
-    let lines = lines("ordinary", "released").await;
-    assert_eq!(heads(&lines), ["DEBUG requested", "DEBUG granted", "DEBUG released"]);
+    let lines = wait_for_events("ordinary", "released").await;
+    assert_eq!(messages(&lines), ["DEBUG requested", "DEBUG granted", "DEBUG released"]);
     assert!(
         lines
             .iter()
@@ -127,14 +127,14 @@ async fn an_ordinary_hold_is_told_at_debug_with_its_claim_and_its_token() {
 }
 
 #[tokio::test]
-async fn doubt_and_failed_renewals_are_warnings_and_a_loss_is_an_error() {
+async fn failed_renewal_is_a_warning_and_loss_is_an_error() {
     let store = MemoryStore::new();
-    let client = client_of(&store).await;
+    let client = new_client(&store).await;
     let guard =
         client.mutex("troubled").unwrap().ttl(Duration::from_millis(600)).acquire().await.unwrap();
     store.fail(Some(Error::unavailable("the store is loading")));
     assert_eq!(guard.lost().await, LostWhy::Expired);
-    let lines = lines("troubled", "ERROR lost").await;
+    let lines = wait_for_events("troubled", "ERROR lost").await;
     assert!(lines.iter().any(|line| line.starts_with("WARN in doubt")), "{lines:#?}");
     let failed = lines.iter().find(|line| line.starts_with("WARN not renewed")).unwrap();
     assert!(
@@ -145,12 +145,12 @@ async fn doubt_and_failed_renewals_are_warnings_and_a_loss_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_grant_a_timeout_and_a_loss_are_spans_below_the_callers() {
-    let client = client_of(&MemoryStore::new()).await;
+async fn grant_timeout_and_loss_are_child_spans_of_caller() {
+    let client = new_client(&MemoryStore::new()).await;
     let lock = client.rw_lock("spans").unwrap().write();
     let caller = async {
         let guard = lock.acquire().await.unwrap();
-        assert_eq!(guard.run(async { current_span() }).await.unwrap(), "leasehold.hold");
+        assert_eq!(guard.run(async { current_span_name() }).await.unwrap(), "leasehold.hold");
         assert!(lock.acquire_timeout(Duration::from_millis(50)).await.unwrap().is_none());
         client.revoke("spans", false).await.unwrap();
         guard.lost().await;
@@ -159,9 +159,9 @@ async fn a_grant_a_timeout_and_a_loss_are_spans_below_the_callers() {
 
     let token = caller.instrument(tracing::info_span!(target: "leasehold", "caller")).await;
 
-    let start = r#" in caller leasehold.lock.name="spans" leasehold.lock.kind="write" "#;
+    let head = r#" in caller leasehold.lock.name="spans" leasehold.lock.kind="write" "#;
     let spans = SPANS.lock().unwrap();
-    let own = spans.iter().filter_map(|it| Some(format!("{} {}", it.0, it.1.strip_prefix(start)?)));
+    let ours = spans.iter().filter_map(|it| Some(format!("{} {}", it.0, it.1.strip_prefix(head)?)));
     let token = format!(r#"leasehold.token="{token}""#);
     let loss = r#"leasehold.loss.reason="revoked" otel.status_code="ERROR" error.type="revoked""#;
     let expected = [
@@ -169,15 +169,15 @@ async fn a_grant_a_timeout_and_a_loss_are_spans_below_the_callers() {
         format!(r#"leasehold.hold {token} leasehold.outcome="lost" {loss}"#),
         r#"leasehold.acquire leasehold.outcome="timeout""#.to_owned(),
     ];
-    assert_eq!(own.collect::<Vec<_>>(), expected);
+    assert_eq!(ours.collect::<Vec<_>>(), expected);
 }
 
-const ACQUIRED_BEFORE: &str = "WARN this task waits for a lock that it acquired before and that is still held: \
+const SELF_DEADLOCK_WARNING: &str = "WARN this task waits for a lock that it acquired before and that is still held: \
      if no other task releases it, this wait does not end resource=\"twice\"";
 
 #[tokio::test]
-async fn a_task_that_waits_for_a_lock_which_it_holds_itself_is_warned_after_one_beat() {
-    let client = client_of(&MemoryStore::new()).await;
+async fn waiting_for_own_lock_warns_after_one_heartbeat() {
+    let client = new_client(&MemoryStore::new()).await;
     let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(2));
     let guard = lock.acquire().await.unwrap();
     // A different task that waits for the same lock causes no warning.
@@ -186,8 +186,8 @@ async fn a_task_that_waits_for_a_lock_which_it_holds_itself_is_warned_after_one_
         async move { lock.acquire_timeout(Duration::from_millis(1000)).await }
     });
     other.await.unwrap().unwrap();
-    let warned = || {
-        NOTES
+    let warnings = || {
+        EVENTS
             .lock()
             .unwrap()
             .iter()
@@ -195,23 +195,23 @@ async fn a_task_that_waits_for_a_lock_which_it_holds_itself_is_warned_after_one_
             .cloned()
             .collect::<Vec<_>>()
     };
-    assert_eq!(warned(), Vec::<String>::new());
+    assert_eq!(warnings(), Vec::<String>::new());
 
     assert!(lock.acquire_timeout(Duration::from_millis(1000)).await.unwrap().is_none());
 
-    assert_eq!(warned(), [ACQUIRED_BEFORE]);
+    assert_eq!(warnings(), [SELF_DEADLOCK_WARNING]);
     drop(guard);
 }
 
 #[tokio::test]
-async fn refusals_are_told_with_their_cause_and_max_hold_before_it_is_over() {
-    let client = client_of(&MemoryStore::new()).await;
+async fn rejection_and_nearing_max_hold_are_logged() {
+    let client = new_client(&MemoryStore::new()).await;
     let limited =
         client.mutex("limited").unwrap().ttl(Duration::from_millis(400)).renew(Renewal::Off);
     let guard = limited.clone().max_hold(Duration::from_millis(100)).acquire().await.unwrap();
     assert!(limited.try_acquire().await.unwrap().is_none());
     guard.lost().await;
-    let lines = lines("limited", "ERROR lost").await;
+    let lines = wait_for_events("limited", "ERROR lost").await;
     assert!(
         lines
             .iter()
@@ -225,12 +225,12 @@ async fn refusals_are_told_with_their_cause_and_max_hold_before_it_is_over() {
 }
 
 #[tokio::test]
-async fn clients_that_disagree_about_the_permits_are_a_warning_with_both_numbers() {
-    let client = client_of(&MemoryStore::new()).await;
+async fn capacity_mismatch_is_a_warning_with_both_numbers() {
+    let client = new_client(&MemoryStore::new()).await;
     let _older = client.semaphore("permits", 2).unwrap().acquire().await.unwrap();
     let newer = client.semaphore("permits", 5).unwrap().acquire().await.unwrap();
     newer.release().await.unwrap();
-    let lines = lines("permits", "DEBUG released").await;
-    let told = lines.iter().find(|line| line.starts_with("WARN clients disagree")).unwrap();
-    assert!(told.contains("in_use=2 wanted=5"), "{told}");
+    let lines = wait_for_events("permits", "DEBUG released").await;
+    let warning = lines.iter().find(|line| line.starts_with("WARN clients disagree")).unwrap();
+    assert!(warning.contains("in_use=2 wanted=5"), "{warning}");
 }

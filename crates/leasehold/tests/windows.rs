@@ -12,7 +12,7 @@ use leasehold::conformance::{Store, Suite};
 use leasehold::{Client, ErrorKind, for_each_suite};
 
 /// Defines a module for an engine, with one test per suite, each on a fresh store.
-macro_rules! put_to_every_suite {
+macro_rules! suite_tests {
     ($engine:ident, $store:ident, $kind:meta, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
         mod $engine {
             $(mod $topic {
@@ -27,12 +27,10 @@ macro_rules! put_to_every_suite {
     };
 }
 
-for_each_suite!(put_to_every_suite! { memory, memory_store, cfg(windows), });
-for_each_suite!(put_to_every_suite! { sqlite, sqlite_store, cfg(windows), });
+for_each_suite!(suite_tests! { memory, memory_store, cfg(windows), });
+for_each_suite!(suite_tests! { sqlite, sqlite_store, cfg(windows), });
 #[cfg(feature = "redis")]
-for_each_suite!(
-    put_to_every_suite! { redis, redis_store, ignore = "the group `windows` runs it", }
-);
+for_each_suite!(suite_tests! { redis, redis_store, ignore = "the group `windows` runs it", });
 
 #[tokio::main(flavor = "current_thread")]
 async fn run(suite: Suite, store: &dyn Store) {
@@ -77,7 +75,7 @@ mod redis_store {
 }
 
 #[tokio::test]
-async fn all_spellings_of_a_path_with_spaces_and_other_alphabets_name_one_lock() {
+async fn all_forms_of_unicode_path_share_one_lock() {
     let database = sqlite_store::open();
     let directory = database.directory().join("Zoë 鎖");
     std::fs::create_dir(&directory).unwrap();
@@ -86,17 +84,17 @@ async fn all_spellings_of_a_path_with_spaces_and_other_alphabets_name_one_lock()
     let _guard = holder.mutex("a").unwrap().acquire().await.unwrap();
 
     let with_slashes = path.replace('\\', "/");
-    for spelling in [format!("///{with_slashes}"), with_slashes.replace(' ', "%20")] {
-        let url = format!("sqlite:{spelling}");
-        let rival = Client::connect(&url).await.unwrap().mutex("a").unwrap();
-        assert!(rival.try_acquire().await.unwrap().is_none(), "{url}");
+    for form in [format!("///{with_slashes}"), with_slashes.replace(' ', "%20")] {
+        let url = format!("sqlite:{form}");
+        let other = Client::connect(&url).await.unwrap().mutex("a").unwrap();
+        assert!(other.try_acquire().await.unwrap().is_none(), "{url}");
         let reader = Client::builder().read_only(true).connect(&url).await.unwrap();
         assert_eq!(reader.list().await.unwrap().len(), 1, "{url}");
     }
 }
 
 #[tokio::test]
-async fn a_lock_file_on_a_network_share_is_refused() {
+async fn lock_file_on_network_share_is_rejected() {
     let error = Client::connect(r"sqlite:\\localhost\no-such-share\locks.db").await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Config);

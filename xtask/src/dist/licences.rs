@@ -7,14 +7,14 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The name prefixes of licence files.
-const NAMES: [&str; 6] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE", "UNLICENSE"];
+const PREFIXES: [&str; 6] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE", "UNLICENSE"];
 
 /// Returns each distinct licence text, headed by the crates that use it.
 ///
 /// # Errors
 /// Fails if Cargo fails or a licence cannot be read.
 pub fn collect(root: &Path) -> io::Result<String> {
-    let used = printed(
+    let used = cargo_stdout(
         root,
         &[
             "tree",
@@ -29,45 +29,44 @@ pub fn collect(root: &Path) -> io::Result<String> {
             "none",
         ],
     )?;
-    let used: BTreeSet<String> = used.lines().filter_map(folder_of).collect();
-    let metadata = printed(root, &["metadata", "--format-version", "1"])?;
+    let used: BTreeSet<String> = used.lines().filter_map(source_dir_name).collect();
+    let metadata = cargo_stdout(root, &["metadata", "--format-version", "1"])?;
     let manifests = metadata.split("\"manifest_path\":\"").skip(1);
-    let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut crates_by_text: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for folder in manifests.filter_map(|rest| Path::new(rest.split('"').next()?).parent()) {
         let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if used.contains(&name) {
-            for text in texts(folder)? {
-                users.entry(text).or_default().insert(name.clone());
+            for text in read_licences(folder)? {
+                crates_by_text.entry(text).or_default().insert(name.clone());
             }
         }
     }
-    let entry = |(text, users): (String, BTreeSet<String>)| {
-        section(&users.into_iter().collect::<Vec<String>>().join(", "), &text)
+    let entry = |(text, crates): (String, BTreeSet<String>)| {
+        format_section(&crates.into_iter().collect::<Vec<String>>().join(", "), &text)
     };
-    Ok(users.into_iter().map(entry).collect())
+    Ok(crates_by_text.into_iter().map(entry).collect())
 }
 
 /// Returns the licences of the statically linked C libraries, which come with Zig.
 ///
 /// # Errors
 /// Fails if a licence cannot be read.
-pub fn of_system(zig: &Path) -> io::Result<String> {
+pub fn collect_system(zig_dir: &Path) -> io::Result<String> {
     let files = [
         ("musl", "lib/libc/musl/COPYRIGHT"),
         ("mingw-w64", "lib/libc/mingw/COPYING"),
         ("libunwind", "lib/libunwind/LICENSE.TXT"),
     ];
-    let read = |(name, file)| Ok(section(name, &fs::read_to_string(zig.join(file))?));
+    let read = |(name, file)| Ok(format_section(name, &fs::read_to_string(zig_dir.join(file))?));
     files.into_iter().map(read).collect()
 }
 
-fn section(libraries: &str, text: &str) -> String {
+fn format_section(libraries: &str, text: &str) -> String {
     format!("{libraries}:\n\n{}\n\n{}\n\n", text.trim(), "-".repeat(80))
 }
 
-fn printed(root: &Path, arguments: &[&str]) -> io::Result<String> {
-    let output =
-        Command::new(cargo()).args(arguments).arg("--locked").current_dir(root).output()?;
+fn cargo_stdout(root: &Path, args: &[&str]) -> io::Result<String> {
+    let output = Command::new(cargo()).args(args).arg("--locked").current_dir(root).output()?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
     }
@@ -75,18 +74,18 @@ fn printed(root: &Path, arguments: &[&str]) -> io::Result<String> {
 }
 
 /// Converts a line of `cargo tree`, such as `axum v0.8.9`, to the name of the source directory.
-fn folder_of(listed: &str) -> Option<String> {
-    let mut words = listed.split(' ');
+fn source_dir_name(line: &str) -> Option<String> {
+    let mut words = line.split(' ');
     let (name, version) = (words.next()?, words.next()?);
     Some(format!("{name}-{}", version.strip_prefix('v')?))
 }
 
-fn texts(folder: &Path) -> io::Result<Vec<String>> {
+fn read_licences(folder: &Path) -> io::Result<Vec<String>> {
     let mut texts = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
-        if path.is_file() && NAMES.iter().any(|begin| name.starts_with(begin)) {
+        if path.is_file() && PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             texts.push(String::from_utf8_lossy(&fs::read(path)?).into_owned());
         }
     }
@@ -99,7 +98,7 @@ mod tests {
     use crate::tree;
 
     #[test]
-    fn each_library_of_the_program_comes_with_its_licence() {
+    fn shipped_dependencies_come_with_their_licences() {
         let text = collect(&tree::root()).unwrap();
 
         for (library, licence) in [("tokio-", "MIT"), ("ring-", "ISC"), ("rustls-", "Apache")] {

@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 
 /// A test binary.
 #[derive(Clone, Debug)]
-pub struct Binary {
+pub struct TestBinary {
     pub path: PathBuf,
     /// The directory of its package.
-    pub package: PathBuf,
+    pub package_dir: PathBuf,
     /// The name of its target under `tests/`, or `None` for unit tests.
     pub target: Option<String>,
     /// The full names of its tests.
@@ -24,41 +24,41 @@ pub struct Binary {
 ///
 /// # Errors
 /// Fails if Cargo or a test binary cannot be started.
-pub fn build(root: &Path) -> io::Result<Option<Vec<Binary>>> {
+pub fn build(root: &Path) -> io::Result<Option<Vec<TestBinary>>> {
     let mut command = Command::new(cargo());
     command.args(["test", "--workspace", "--all-features", "--no-run"]);
     command.args(["--message-format", "json-render-diagnostics"]);
-    processes::forget_package(&mut command);
-    let built = command.current_dir(root).stderr(Stdio::inherit()).output()?;
-    if !built.status.success() {
+    processes::clear_package_env(&mut command);
+    let output = command.current_dir(root).stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
         return Ok(None);
     }
-    let messages = String::from_utf8_lossy(&built.stdout);
-    let mut binaries: Vec<Binary> = messages.lines().filter_map(test_binary).collect();
-    binaries.sort_by(|a, b| a.package.cmp(&b.package));
+    let messages = String::from_utf8_lossy(&output.stdout);
+    let mut binaries: Vec<TestBinary> = messages.lines().filter_map(parse_cargo_message).collect();
+    binaries.sort_by(|a, b| a.package_dir.cmp(&b.package_dir));
     for binary in &mut binaries {
-        binary.tests = list(&binary.path)?;
+        binary.tests = list_tests(&binary.path)?;
     }
     Ok(Some(binaries))
 }
 
-fn test_binary(line: &str) -> Option<Binary> {
+fn parse_cargo_message(line: &str) -> Option<TestBinary> {
     let message: Value = serde_json::from_str(line).ok()?;
     let target = &message["target"];
     message["profile"]["test"].as_bool().filter(|is_test| *is_test)?;
-    Some(Binary {
+    Some(TestBinary {
         path: message["executable"].as_str()?.into(),
-        package: Path::new(message["manifest_path"].as_str()?).parent()?.into(),
+        package_dir: Path::new(message["manifest_path"].as_str()?).parent()?.into(),
         target: target["name"].as_str().filter(|_| target["kind"][0] == "test").map(String::from),
         tests: Vec::new(),
     })
 }
 
-fn list(binary: &Path) -> io::Result<Vec<String>> {
-    let listed = Command::new(binary).arg("--list").output()?;
-    if !listed.status.success() {
+fn list_tests(binary: &Path) -> io::Result<Vec<String>> {
+    let output = Command::new(binary).arg("--list").output()?;
+    if !output.status.success() {
         return Err(io::Error::other(format!("{} cannot list its tests", binary.display())));
     }
-    let text = String::from_utf8_lossy(&listed.stdout);
+    let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
 }

@@ -1,7 +1,7 @@
 //! Runs the tests of the Python, Java, Node.js and Go clients against the built CLI.
 
 use super::packages;
-use super::report::Tally;
+use super::report::Counts;
 use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};
 use std::ffi::OsString;
@@ -14,7 +14,7 @@ use std::{env, io};
 pub struct Client {
     /// The name of its group, and of its directory under `clients`.
     pub name: &'static str,
-    toolchain: &'static [&'static str],
+    tools: &'static [&'static str],
     /// Shell commands, which run in its directory.
     steps: &'static [&'static str],
     /// Additional commands for `--long`.
@@ -24,7 +24,7 @@ pub struct Client {
 pub const CLIENTS: [Client; 3] = [
     Client {
         name: "java",
-        toolchain: &["javac", "mvn"],
+        tools: &["javac", "mvn"],
         steps: &[
             "mvn --batch-mode --no-transfer-progress verify -Dquick",
             "python3 ../check.py --driver -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
@@ -34,7 +34,7 @@ pub const CLIENTS: [Client; 3] = [
     },
     Client {
         name: "node",
-        toolchain: &["node", "npm"],
+        tools: &["node", "npm"],
         steps: &[
             "{ [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } \
              && npm test",
@@ -43,7 +43,7 @@ pub const CLIENTS: [Client; 3] = [
     },
     Client {
         name: "go",
-        toolchain: &["go"],
+        tools: &["go"],
         steps: &["go test -count=1 -race -v ./...", "cd dev && go test -count=1 -race -v ./..."],
         long_steps: &[
             "cd dev && ./lint long",
@@ -57,62 +57,63 @@ const MAVEN_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 
 impl GroupRun<'_> {
     pub(super) fn run_client(&mut self, client: &Client) -> io::Result<()> {
-        if let Some(tool) = client.toolchain.iter().find(|tool| packages::find(tool).is_none()) {
+        if let Some(tool) = client.tools.iter().find(|tool| packages::which(tool).is_none()) {
             self.skip("the client", &format!("{tool} is not installed"));
             return Ok(());
         }
         let (root, long) = (self.setup.root, self.setup.long);
-        let extra = if long { long_environment(root, client)? } else { None };
+        let extra_env = if long { long_test_env(root, client)? } else { None };
         for step in client.steps.iter().chain(client.long_steps.iter().filter(|_| long)) {
-            let mut command = processes::heedful("sh".as_ref());
+            let mut command = processes::with_default_signals("sh".as_ref());
             command.args(["-c", step]).current_dir(root.join("clients").join(client.name));
-            command.envs(environment(root)).envs(extra.clone());
+            command.envs(test_env(root)).envs(extra_env.clone());
             command.env("MAVEN_OPTS", env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()));
             let outcome = self.execute(&mut command)?;
-            let tally = Tally::of_client(&outcome.lines);
-            self.count(&outcome, Tally { skipped: 0, ..tally });
+            let tally = Counts::from_client(&outcome.stdout);
+            self.record(&outcome, Counts { skipped: 0, ..tally });
             if tally.skipped > 0 {
                 self.skip(&format!("a part of `{step}`"), "see its output for the reason");
             }
             if !outcome.success() {
-                self.remark(&format!("`{step}` failed"));
+                self.note(&format!("`{step}` failed"));
             }
         }
         Ok(())
     }
 
-    pub(super) fn run_python(&mut self, tests: &str) -> io::Result<()> {
+    pub(super) fn run_python(&mut self, file: &str) -> io::Result<()> {
         let root = self.setup.root;
-        let mut command = self.pytest(python::PACKAGE)?;
+        let mut command = self.pytest_command(python::PACKAGE_DIR)?;
         if self.setup.long {
             command.args(["-m", "long or not long"]);
             command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
         }
-        if tests.ends_with("test_backends.py") {
+        if file.ends_with("test_backends.py") {
             let programs = [("prometheus", "prometheus"), ("jaeger-all-in-one", "jaeger")];
-            command.env("PATH", path_with(root, &programs)?);
+            command.env("PATH", path_with_tools(root, &programs)?);
         }
-        self.run_pytest(command.arg(tests))
+        self.run_pytest(command.arg(file))
     }
 
-    pub(super) fn pytest(&self, folder: &str) -> io::Result<Command> {
+    pub(super) fn pytest_command(&self, folder: &str) -> io::Result<Command> {
         let root = self.setup.root;
-        let mut command = processes::heedful(python::environment(root)?.join("python").as_os_str());
+        let mut command =
+            processes::with_default_signals(python::dev_tools(root)?.join("python").as_os_str());
         command.args(["-m", "pytest", "--color=no", "--no-fold-skipped"]);
-        command.envs(environment(root)).current_dir(root.join(folder));
+        command.envs(test_env(root)).current_dir(root.join(folder));
         Ok(command)
     }
 
     pub(super) fn run_pytest(&mut self, command: &mut Command) -> io::Result<()> {
         // pytest truncates the reason for a skip to the terminal width.
         let outcome = self.execute(command.env("COLUMNS", "250"))?;
-        self.count(&outcome, Tally::of_pytest(&outcome.lines));
-        for line in &outcome.lines {
+        self.record(&outcome, Counts::from_pytest(&outcome.stdout));
+        for line in &outcome.stdout {
             if let Some(skipped) = line.strip_prefix("SKIPPED ") {
                 let (test, reason) = skipped.split_once(" - ").unwrap_or((skipped, ""));
                 self.skip(test, reason.trim_start_matches("Skipped: "));
             } else if line.starts_with("FAILED ") {
-                self.remark(line);
+                self.note(line);
             }
         }
         Ok(())
@@ -120,29 +121,29 @@ impl GroupRun<'_> {
 }
 
 /// Returns the environment variable that a client's `--long` tests need, if any.
-fn long_environment(root: &Path, client: &Client) -> io::Result<Option<(&'static str, OsString)>> {
+fn long_test_env(root: &Path, client: &Client) -> io::Result<Option<(&'static str, OsString)>> {
     Ok(match client.name {
         "go" => Some(("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?.into())),
         // Debian's Gradle is too old, so put conda-forge's first.
-        "java" => Some(("PATH", path_with(root, &[("gradle", "gradle")])?)),
+        "java" => Some(("PATH", path_with_tools(root, &[("gradle", "gradle")])?)),
         _ => None,
     })
 }
 
 /// Installs each program from its conda-forge package, and returns a `PATH` that starts with them.
-fn path_with(root: &Path, programs: &[(&str, &str)]) -> io::Result<OsString> {
+fn path_with_tools(root: &Path, programs: &[(&str, &str)]) -> io::Result<OsString> {
     let (target, path) = (tree::target(root), env::var_os("PATH").unwrap_or_default());
     let installed = programs
         .iter()
-        .filter_map(|(program, package)| packages::from_conda_forge(&target, program, package));
+        .filter_map(|(program, package)| packages::install_from_conda(&target, program, package));
     env::join_paths(installed.chain(env::split_paths(&path))).map_err(io::Error::other)
 }
 
 /// Names the binary under test, and a bytecode cache outside of the source tree that hundreds of
 /// Python processes share.
-fn environment(root: &Path) -> [(&'static str, PathBuf); 3] {
+fn test_env(root: &Path) -> [(&'static str, PathBuf); 3] {
     [
-        ("LEASEHOLD_PROGRAM", tree::program(root)),
+        ("LEASEHOLD_PROGRAM", tree::debug_cli(root)),
         ("PYTHONPYCACHEPREFIX", tree::target(root).join("bytecode")),
         // Container images often set this, and each process would then compile the standard library.
         ("PYTHONDONTWRITEBYTECODE", PathBuf::new()),

@@ -1,7 +1,7 @@
 //! The test groups: their names, and how and when they run.
 
 use super::clients::{CLIENTS, Client};
-use super::packages::{OTHER_SERVERS, OtherServer};
+use super::packages::{REDIS_VERSIONS, RedisVersion};
 use super::schedule::Job;
 use crate::python;
 use std::collections::BTreeSet;
@@ -13,24 +13,24 @@ use std::path::Path;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub name: String,
-    pub how: How,
+    pub kind: Kind,
 }
 
 impl Job for Group {
-    fn is_busy(&self) -> bool {
-        BUSY.iter().chain(&ALONE).any(|name| *name == self.name)
+    fn is_cpu_bound(&self) -> bool {
+        CPU_BOUND.iter().chain(&EXCLUSIVE).any(|name| *name == self.name)
     }
 }
 
 impl Group {
     /// Returns true if the group is `name` or a part of it, as `python/fence` is of `python`.
-    pub fn is(&self, name: &str) -> bool {
+    pub fn is_in(&self, name: &str) -> bool {
         self.name == name || self.name.split('/').next() == Some(name)
     }
 
     pub fn lane(&self, long: bool) -> Lane {
-        if ALONE.contains(&self.name.as_str()) || long && self.is("python") {
-            Lane::Alone
+        if EXCLUSIVE.contains(&self.name.as_str()) || long && self.is_in("python") {
+            Lane::Exclusive
         } else if BACKGROUND.contains(&self.name.as_str()) {
             Lane::Background
         } else {
@@ -40,12 +40,12 @@ impl Group {
 
     /// Returns true if its tests mostly wait, so that it can run more of them than there are cores.
     pub fn mostly_waits(&self, long: bool) -> bool {
-        !self.is_busy() || !long && REPEATED.contains(&self.name.as_str())
+        !self.is_cpu_bound() || !long && REPEATED.contains(&self.name.as_str())
     }
 
     /// The slowest groups start first, so that none of them is left running alone at the end.
     pub fn start_order(&self) -> usize {
-        LONGEST.iter().position(|name| *name == self.name).unwrap_or(LONGEST.len())
+        SLOWEST.iter().position(|name| *name == self.name).unwrap_or(SLOWEST.len())
     }
 }
 
@@ -57,17 +57,17 @@ pub enum Lane {
     /// Concurrently with the shared lane, at a low priority.
     Background,
     /// After all others, one group at a time.
-    Alone,
+    Exclusive,
 }
 
-const BUSY: [&str; 3] = ["cross_process", "kinds", "page"];
+const CPU_BOUND: [&str; 3] = ["cross_process", "kinds", "page"];
 
 /// These groups only compute, and their result does not depend on real time.
 const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
 
 /// These groups compare speeds, renew hundreds of leases a second, or start so many processes that
 /// other groups would lose their leases.
-const ALONE: [&str; 8] = [
+const EXCLUSIVE: [&str; 8] = [
     "chaos",
     "faults",
     "performance",
@@ -81,7 +81,7 @@ const ALONE: [&str; 8] = [
 /// These groups run many copies of each test concurrently, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
 
-const LONGEST: [&str; 12] = [
+const SLOWEST: [&str; 12] = [
     "java",
     "page",
     "conformance",
@@ -98,7 +98,7 @@ const LONGEST: [&str; 12] = [
 
 /// What a group runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum Kind {
     /// Runs selected tests of the test binaries.
     Rust(Selection),
     /// Runs the examples in the API documentation.
@@ -134,20 +134,20 @@ pub struct Selection {
     pub only: &'static [&'static str],
     pub skip: Option<&'static str>,
     /// A Redis or Valkey server to use instead of the system's.
-    pub server: Option<OtherServer>,
+    pub server: Option<RedisVersion>,
 }
 
 impl Selection {
-    fn of(modules: &[&str]) -> Selection {
+    fn new(modules: &[&str]) -> Selection {
         let modules = modules.iter().map(|module| module.to_string()).collect();
         Selection { target: Some(INTEGRATION), modules, ..Selection::default() }
     }
 
     /// Returns true if the test with this full name is selected and matches none of `skips`. The
     /// filters of `cargo test` cannot distinguish the module `redis` from `conformance::redis`.
-    pub fn has(&self, target: Option<&str>, test: &str, skips: &[&str]) -> bool {
+    pub fn selects(&self, target: Option<&str>, test: &str, skips: &[&str]) -> bool {
         let is_in_module = |(module, name): (&str, &str)| {
-            self.modules.iter().any(|own| own == module)
+            self.modules.iter().any(|selected| selected == module)
                 && (self.only.is_empty() || self.only.iter().any(|part| name.contains(part)))
                 && !skips.iter().chain(&self.skip).any(|skip| name.contains(skip))
         };
@@ -159,7 +159,7 @@ impl Selection {
 const INTEGRATION: &str = "integration";
 
 /// These tests install a global recorder or subscriber, so each needs its own binary.
-const SEPARATE: [&str; 2] = ["metrics", "tracing"];
+const SEPARATE_BINARIES: [&str; 2] = ["metrics", "tracing"];
 
 /// These tests need the binaries of earlier releases, which take minutes to build (`--long` only).
 pub const MIXED_FLEET: &str = "mixed_fleet";
@@ -167,10 +167,10 @@ pub const MIXED_FLEET: &str = "mixed_fleet";
 /// Simulations with very many clients, which take minutes.
 const CROWDS: &str = "crowds";
 
-const LONG: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
+const LONG_ONLY: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
 
 /// The groups that repeat MariaDB's tests on Oracle's MySQL, which is a large download.
-pub const MYSQL: &str = "mysql-9";
+pub const ORACLE_MYSQL: &str = "mysql-9";
 
 /// Substrings of the names of tests whose subject differs between Redis versions: native releases,
 /// ACLs, out-of-memory errors, replica roles and `WAITAOF`. Only `--long` runs the other tests on
@@ -190,56 +190,56 @@ const VERSION_SPECIFIC: [&str; 7] = [
 /// # Errors
 /// Fails on an I/O error.
 pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
-    let modules = |name: &str, selection| Group { name: name.into(), how: How::Rust(selection) };
-    let binary = |name, target| modules(name, Selection { target, ..Selection::default() });
+    let group = |name: &str, selection| Group { name: name.into(), kind: Kind::Rust(selection) };
+    let binary = |name, target| group(name, Selection { target, ..Selection::default() });
     let mut groups = vec![binary("units", None)];
     let tests = integration_modules(root)?;
-    let short = tests.iter().filter(|name| !LONG.contains(&name.as_str()));
-    groups.extend(short.map(|name| modules(name, Selection::of(&[name]))));
-    groups.extend(SEPARATE.map(|name| binary(name, Some(name))));
-    for other in OTHER_SERVERS {
+    let short = tests.iter().filter(|name| !LONG_ONLY.contains(&name.as_str()));
+    groups.extend(short.map(|name| group(name, Selection::new(&[name]))));
+    groups.extend(SEPARATE_BINARIES.map(|name| binary(name, Some(name))));
+    for other in REDIS_VERSIONS {
         let tests =
             ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
         // The cluster tests set `cluster-port`, which Redis 7 introduced.
-        let (skip, server) = ((other == OTHER_SERVERS[0]).then_some("cluster"), Some(other));
+        let (skip, server) = ((other == REDIS_VERSIONS[0]).then_some("cluster"), Some(other));
         let only: &[&str] = if long { &[] } else { &VERSION_SPECIFIC };
-        groups.push(modules(other.name, Selection { only, skip, server, ..Selection::of(&tests) }));
-        let suites = Selection { only: &["redis::"], server, ..Selection::of(&["conformance"]) };
-        groups.push(modules(&format!("{}-suites", other.name), suites));
+        groups.push(group(other.name, Selection { only, skip, server, ..Selection::new(&tests) }));
+        let suites = Selection { only: &["redis::"], server, ..Selection::new(&["conformance"]) };
+        groups.push(group(&format!("{}-suites", other.name), suites));
     }
-    groups.push(Group { name: "doc-tests".into(), how: How::DocTests });
-    groups.push(Group { name: "completions".into(), how: How::Completions });
-    groups.extend(python_files(root, long)?);
-    groups.extend(CLIENTS.iter().map(|it| Group { name: it.name.into(), how: How::Client(it) }));
-    groups.push(Group { name: "docs".into(), how: How::Docs });
-    groups.push(Group { name: "install".into(), how: How::Install });
+    groups.push(Group { name: "doc-tests".into(), kind: Kind::DocTests });
+    groups.push(Group { name: "completions".into(), kind: Kind::Completions });
+    groups.extend(python_groups(root, long)?);
+    groups.extend(CLIENTS.iter().map(|it| Group { name: it.name.into(), kind: Kind::Client(it) }));
+    groups.push(Group { name: "docs".into(), kind: Kind::Docs });
+    groups.push(Group { name: "install".into(), kind: Kind::Install });
     if builds || long {
-        groups.push(Group { name: "builds".into(), how: How::Builds });
+        groups.push(Group { name: "builds".into(), kind: Kind::Builds });
     }
     if long {
-        groups.push(Group { name: "macos".into(), how: How::Macos });
-        groups.push(Group { name: "windows".into(), how: How::Windows });
-        groups.push(Group { name: "chaos".into(), how: How::Chaos });
-        groups.extend(LONG.map(|name| modules(name, Selection::of(&[name]))));
-        let shared = ["conformance", "fence", "group_commit", "records", "transactions"];
-        let shared = Selection { only: &["mysql"], ..Selection::of(&shared) };
-        groups.push(modules(&format!("{MYSQL}/faults"), Selection::of(&["mysql"])));
-        groups.push(modules(&format!("{MYSQL}/suites"), shared));
+        groups.push(Group { name: "macos".into(), kind: Kind::Macos });
+        groups.push(Group { name: "windows".into(), kind: Kind::Windows });
+        groups.push(Group { name: "chaos".into(), kind: Kind::Chaos });
+        groups.extend(LONG_ONLY.map(|name| group(name, Selection::new(&[name]))));
+        let suites = ["conformance", "fence", "group_commit", "records", "transactions"];
+        let suites = Selection { only: &["mysql"], ..Selection::new(&suites) };
+        groups.push(group(&format!("{ORACLE_MYSQL}/faults"), Selection::new(&["mysql"])));
+        groups.push(group(&format!("{ORACLE_MYSQL}/suites"), suites));
     }
     Ok(groups)
 }
 
 /// Returns one group per Python test file, since pytest runs one test at a time.
-fn python_files(root: &Path, long: bool) -> io::Result<Vec<Group>> {
+fn python_groups(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     let mut groups = Vec::new();
-    for entry in fs::read_dir(root.join(python::PACKAGE).join("tests")).into_iter().flatten() {
+    for entry in fs::read_dir(root.join(python::PACKAGE_DIR).join("tests")).into_iter().flatten() {
         let path = entry?.path();
         let file = path.file_name().unwrap_or_default().to_string_lossy();
-        if let Some(name) = file.strip_prefix("test_").and_then(|it| it.strip_suffix(".py"))
+        if let Some(name) = file.strip_prefix("test_").and_then(|rest| rest.strip_suffix(".py"))
             && (long || !fs::read_to_string(&path)?.contains("pytestmark = pytest.mark.long"))
         {
-            let how = How::Python(format!("tests/{file}"));
-            groups.push(Group { name: format!("python/{name}"), how });
+            let kind = Kind::Python(format!("tests/{file}"));
+            groups.push(Group { name: format!("python/{name}"), kind });
         }
     }
     groups.sort_by(|a, b| a.name.cmp(&b.name));
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_test_module_is_a_group_and_helpers_are_not() {
+    fn every_test_module_except_support_is_a_group() {
         let dir = tempfile::tempdir().unwrap();
         let tests = dir.path().join("crates/a/tests/integration");
         fs::create_dir_all(tests.join("support")).unwrap();
@@ -282,11 +282,14 @@ mod tests {
         let (first, added) = long.split_at(short.len());
         assert_eq!(first, short);
         let mysql = ["mysql-9/faults", "mysql-9/suites"];
-        assert_eq!(added, [&["builds", "macos", "windows", "chaos"][..], &LONG, &mysql].concat());
+        assert_eq!(
+            added,
+            [&["builds", "macos", "windows", "chaos"][..], &LONG_ONLY, &mysql].concat()
+        );
     }
 
     #[test]
-    fn every_python_test_file_is_a_group_unless_all_its_tests_are_long() {
+    fn python_test_file_is_a_group_unless_marked_long() {
         let dir = tempfile::tempdir().unwrap();
         let tests = dir.path().join("clients/python/tests");
         fs::create_dir_all(&tests).unwrap();
@@ -295,9 +298,9 @@ mod tests {
             fs::write(tests.join(file), text).unwrap();
         }
 
-        let b = Group { name: "python/b".into(), how: How::Python("tests/test_b.py".into()) };
-        assert_eq!(python_files(dir.path(), false).unwrap(), [b]);
-        assert_eq!(python_files(dir.path(), true).unwrap()[0].name, "python/a");
+        let b = Group { name: "python/b".into(), kind: Kind::Python("tests/test_b.py".into()) };
+        assert_eq!(python_groups(dir.path(), false).unwrap(), [b]);
+        assert_eq!(python_groups(dir.path(), true).unwrap()[0].name, "python/a");
     }
 
     #[test]
@@ -305,8 +308,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("crates")).unwrap();
         let runs = |long, test| {
-            all(dir.path(), long, false).unwrap().iter().any(|group| match &group.how {
-                How::Rust(it) => it.server.is_some() && it.has(Some(INTEGRATION), test, &[]),
+            all(dir.path(), long, false).unwrap().iter().any(|group| match &group.kind {
+                Kind::Rust(it) => it.server.is_some() && it.selects(Some(INTEGRATION), test, &[]),
                 _ => false,
             })
         };
@@ -316,13 +319,13 @@ mod tests {
     }
 
     #[test]
-    fn a_selection_tells_a_module_from_a_part_of_another_one() {
-        let redis = Selection { skip: Some("cluster"), ..Selection::of(&["redis"]) };
+    fn selection_distinguishes_similar_module_names() {
+        let redis = Selection { skip: Some("cluster"), ..Selection::new(&["redis"]) };
 
-        assert!(redis.has(Some(INTEGRATION), "redis::a_lock_is_free", &["redis"]));
-        assert!(!redis.has(None, "redis::a_unit_test", &[]));
+        assert!(redis.selects(Some(INTEGRATION), "redis::a_lock_is_free", &["redis"]));
+        assert!(!redis.selects(None, "redis::a_unit_test", &[]));
         for other in ["conformance::redis::a", "redis_list::a", "redis::a_cluster", "redis::slow"] {
-            assert!(!redis.has(Some(INTEGRATION), other, &["slow"]), "{other}");
+            assert!(!redis.selects(Some(INTEGRATION), other, &["slow"]), "{other}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Builds the binaries of earlier releases from the Git history, for the mixed-fleet tests.
 
 use crate::cargo;
-use crate::processes::succeed;
+use crate::processes::must_run;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -17,25 +17,25 @@ const RELEASES: [(&str, &str, &[&str]); 3] = [
 ///
 /// # Errors
 /// Fails if a commit is missing from the history, or does not build.
-pub fn programs(root: &Path) -> io::Result<Vec<(&'static str, PathBuf)>> {
-    let built = |(variable, commit, options)| Ok((variable, program(root, commit, options)?));
-    RELEASES.into_iter().map(built).collect()
+pub fn binaries(root: &Path) -> io::Result<Vec<(&'static str, PathBuf)>> {
+    let entry = |(variable, commit, options)| Ok((variable, build_release(root, commit, options)?));
+    RELEASES.into_iter().map(entry).collect()
 }
 
-fn program(root: &Path, commit: &str, options: &[&str]) -> io::Result<PathBuf> {
+fn build_release(root: &Path, commit: &str, options: &[&str]) -> io::Result<PathBuf> {
     let folder = root.join("target").join(format!("release-{commit}"));
-    let program = folder.join("built/debug/leasehold");
-    if program.is_file() {
-        return Ok(program);
+    let binary = folder.join("built/debug/leasehold");
+    if binary.is_file() {
+        return Ok(binary);
     }
     println!("building release {commit}");
-    let (source, packed) = (folder.join("source"), folder.join("source.tar"));
+    let (source, archive) = (folder.join("source"), folder.join("source.tar"));
     fs::create_dir_all(&source)?;
     let mut pack = Command::new("git");
-    succeed(pack.args(["archive", "--output"]).arg(&packed).arg(commit).current_dir(root))?;
-    succeed(Command::new("tar").arg("-xf").arg(&packed).arg("-C").arg(&source))?;
+    must_run(pack.args(["archive", "--output"]).arg(&archive).arg(commit).current_dir(root))?;
+    must_run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source))?;
     let mut build = Command::new(cargo());
     build.args(["build", "--locked", "--package", "leasehold-cli", "--target-dir"]);
-    succeed(build.arg(folder.join("built")).args(options).current_dir(&source))?;
-    Ok(program)
+    must_run(build.arg(folder.join("built")).args(options).current_dir(&source))?;
+    Ok(binary)
 }

@@ -13,7 +13,7 @@ mod schedule;
 mod windows;
 
 use crate::{python, tree};
-use groups::{Group, How, Lane, MIXED_FLEET};
+use groups::{Group, Kind, Lane, MIXED_FLEET};
 use report::{Report, Row};
 use runner::Setup;
 use schedule::Limits;
@@ -53,40 +53,42 @@ pub struct TestOptions {
 /// # Errors
 /// Fails if the tests cannot be run at all.
 pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
-    let groups = chosen(groups::all(root, options.long, options.builds)?, &options.only)?;
+    let groups = select(groups::all(root, options.long, options.builds)?, &options.only)?;
     if options.list {
         groups.iter().for_each(|group| println!("{}", group.name));
         return Ok(true);
     }
-    packages::install_missing(&packages::NEEDED)?;
+    packages::install_missing(&packages::TEST_TOOLS)?;
     let started = Instant::now();
     let Some(binaries) = binaries::build(root)? else {
         println!("the build failed, so no test was run\n0 passed, 1 failed");
         return Ok(false);
     };
-    let clouds = packages::Clouds::install(&tree::target(root));
-    prepare(root, &groups)?;
+    let clouds = packages::CloudServers::install(&tree::target(root));
+    install_tools(root, &groups)?;
     println!("built in {:.0} s", started.elapsed().as_secs_f64());
 
     let setup = Setup { root, long: options.long, clouds, binaries };
-    let report = run_groups(&setup, groups, Limits::of_machine(options.jobs));
+    let report = run_groups(&setup, groups, Limits::for_host(options.jobs));
     println!("\n{report}");
-    Ok(report.sum().failed == 0)
+    Ok(report.total().failed == 0)
 }
 
 /// Installs the tools that several groups need, before the groups run concurrently.
-fn prepare(root: &Path, groups: &[Group]) -> io::Result<()> {
+fn install_tools(root: &Path, groups: &[Group]) -> io::Result<()> {
     for group in groups {
-        match &group.how {
-            How::Python(_) | How::Install => drop(python::environment(root)?),
-            How::Chaos => {
-                packages::install_missing(&packages::NETWORK)?;
-                python::environment(root)?;
+        match &group.kind {
+            Kind::Python(_) | Kind::Install => drop(python::dev_tools(root)?),
+            Kind::Chaos => {
+                packages::install_missing(&packages::NETWORK_TOOLS)?;
+                python::dev_tools(root)?;
             }
-            How::Rust(_) if group.name == MIXED_FLEET => drop(last_release::programs(root)?),
-            How::Rust(_) if group.is(groups::MYSQL) => drop(packages::mysqld(&tree::target(root))?),
-            How::Rust(selection) => {
-                selection.server.map(|server| server.program(&tree::target(root))).transpose()?;
+            Kind::Rust(_) if group.name == MIXED_FLEET => drop(last_release::binaries(root)?),
+            Kind::Rust(_) if group.is_in(groups::ORACLE_MYSQL) => {
+                drop(packages::mysqld(&tree::target(root))?)
+            }
+            Kind::Rust(selection) => {
+                selection.server.map(|server| server.install(&tree::target(root))).transpose()?;
             }
             _ => {}
         }
@@ -106,14 +108,14 @@ fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Repo
         let background = scope.spawn(|| {
             // On Linux, this affects only the current thread and the processes that it starts.
             let _ = rustix::process::nice(BACKGROUND_NICENESS);
-            run(Lane::Background, Limits::ONE)
+            run(Lane::Background, Limits::SERIAL)
         });
         let shared = run(Lane::Shared, limits);
         [shared, background.join().unwrap_or_else(|panic| panic::resume_unwind(panic))].concat()
     });
-    rows.extend(run(Lane::Alone, Limits::ONE));
+    rows.extend(run(Lane::Exclusive, Limits::SERIAL));
     rows.sort_by(|a, b| a.group.cmp(&b.group));
-    Report { rows, took: started.elapsed() }
+    Report { rows, time: started.elapsed() }
 }
 
 fn run_lane(setup: &Setup<'_>, groups: &[Group], limits: Limits) -> Vec<Row> {
@@ -129,16 +131,16 @@ fn run_lane(setup: &Setup<'_>, groups: &[Group], limits: Limits) -> Vec<Row> {
     rows
 }
 
-fn chosen(all: Vec<Group>, only: &[String]) -> io::Result<Vec<Group>> {
-    if let Some(unknown) = only.iter().find(|name| !all.iter().any(|group| group.is(name))) {
+fn select(all: Vec<Group>, only: &[String]) -> io::Result<Vec<Group>> {
+    if let Some(unknown) = only.iter().find(|name| !all.iter().any(|group| group.is_in(name))) {
         let names: Vec<&str> = all.iter().map(|group| group.name.as_str()).collect();
         return Err(io::Error::other(format!(
             "unknown group {unknown:?}: expected one of {}",
             names.join(" ")
         )));
     }
-    let is_chosen = |group: &Group| only.is_empty() || only.iter().any(|name| group.is(name));
-    Ok(all.into_iter().filter(is_chosen).collect())
+    let is_selected = |group: &Group| only.is_empty() || only.iter().any(|name| group.is_in(name));
+    Ok(all.into_iter().filter(is_selected).collect())
 }
 
 #[cfg(test)]
@@ -146,29 +148,29 @@ mod tests {
     use super::*;
 
     fn group(name: &str) -> Group {
-        Group { name: name.into(), how: How::Docs }
+        Group { name: name.into(), kind: Kind::Docs }
     }
 
     #[test]
-    fn a_group_that_does_not_exist_is_an_error_that_names_those_that_do() {
-        let error = chosen(vec![group("units"), group("docs")], &["unit".into()]).unwrap_err();
+    fn unknown_group_error_lists_valid_groups() {
+        let error = select(vec![group("units"), group("docs")], &["unit".into()]).unwrap_err();
 
         assert_eq!(error.to_string(), "unknown group \"unit\": expected one of units docs");
     }
 
     #[test]
-    fn a_name_chooses_all_parts_of_its_group() {
+    fn group_name_selects_all_its_parts() {
         let all = ["python/a", "python/b", "python-3"].map(group).to_vec();
 
-        assert_eq!(chosen(all.clone(), &["python".into()]).unwrap(), all[..2]);
-        assert_eq!(chosen(all.clone(), &["python/b".into()]).unwrap(), all[1..2]);
+        assert_eq!(select(all.clone(), &["python".into()]).unwrap(), all[..2]);
+        assert_eq!(select(all.clone(), &["python/b".into()]).unwrap(), all[1..2]);
     }
 
     #[test]
-    fn without_a_choice_every_group_runs() {
-        assert_eq!(chosen(vec![group("units"), group("docs")], &[]).unwrap().len(), 2);
+    fn all_groups_run_without_filter() {
+        assert_eq!(select(vec![group("units"), group("docs")], &[]).unwrap().len(), 2);
         assert_eq!(
-            chosen(vec![group("units"), group("docs")], &["docs".into()]).unwrap(),
+            select(vec![group("units"), group("docs")], &["docs".into()]).unwrap(),
             [group("docs")]
         );
     }

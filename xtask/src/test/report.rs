@@ -6,26 +6,26 @@ use std::time::Duration;
 
 /// How many tests passed, failed and were skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct Counts {
     pub passed: u64,
     pub failed: u64,
     pub skipped: u64,
 }
 
-impl Tally {
-    pub fn add(&mut self, other: Tally) {
+impl Counts {
+    pub fn add(&mut self, other: Counts) {
         self.passed += other.passed;
         self.failed += other.failed;
         self.skipped += other.skipped;
     }
 
     /// Adds up the summary lines of all test binaries in the output of `cargo test`.
-    pub fn of_cargo(lines: &[String]) -> Tally {
-        let mut sum = Tally::default();
+    pub fn from_cargo(lines: &[String]) -> Counts {
+        let mut sum = Counts::default();
         for line in lines.iter().filter(|line| line.contains("test result: ")) {
-            sum.add(Tally {
-                passed: before(line, " passed"),
-                failed: before(line, " failed"),
+            sum.add(Counts {
+                passed: count_before(line, " passed"),
+                failed: count_before(line, " failed"),
                 skipped: 0,
             });
         }
@@ -33,44 +33,45 @@ impl Tally {
     }
 
     /// Counts the tests in the output of Maven, `node --test`, `go test -v` or the conformance suite.
-    pub fn of_client(lines: &[String]) -> Tally {
-        let mut sum = Tally::default();
+    pub fn from_client(lines: &[String]) -> Counts {
+        let mut sum = Counts::default();
         for line in lines {
-            let after = |label| {
+            let value = |label| {
                 let rest = line.split_once(label).map_or("", |(_, rest)| rest);
                 rest.split([',', ' ']).next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
             };
             // Surefire's per-class lines have a time, and must not be counted twice.
             if line.contains("] Tests run: ") && !line.contains("Time elapsed") {
                 let (failed, skipped) =
-                    (after("Failures: ") + after("Errors: "), after("Skipped: "));
-                let passed = u64::saturating_sub(after("Tests run: "), failed + skipped);
-                sum.add(Tally { passed, failed, skipped });
+                    (value("Failures: ") + value("Errors: "), value("Skipped: "));
+                let passed = u64::saturating_sub(value("Tests run: "), failed + skipped);
+                sum.add(Counts { passed, failed, skipped });
             } else if line.starts_with("# ") {
-                let failed = after("# fail ") + after("# cancelled ");
-                sum.add(Tally { passed: after("# pass "), failed, skipped: after("# skipped ") });
+                let failed = value("# fail ") + value("# cancelled ");
+                sum.add(Counts { passed: value("# pass "), failed, skipped: value("# skipped ") });
             } else if line.starts_with("--- ") {
-                let is = |verdict| u64::from(line.starts_with(verdict));
-                sum.add(Tally {
-                    passed: is("--- PASS"),
-                    failed: is("--- FAIL"),
-                    skipped: is("--- SKIP"),
+                let count_if = |verdict| u64::from(line.starts_with(verdict));
+                sum.add(Counts {
+                    passed: count_if("--- PASS"),
+                    failed: count_if("--- FAIL"),
+                    skipped: count_if("--- SKIP"),
                 });
             } else if line.starts_with(|c: char| c.is_ascii_digit()) && line.contains(" passed, ") {
                 // The conformance suite only skips features that a language lacks, such as `fork`.
-                let (passed, failed) = (before(line, " passed"), before(line, " failed"));
-                sum.add(Tally { passed, failed, skipped: 0 });
+                let (passed, failed) =
+                    (count_before(line, " passed"), count_before(line, " failed"));
+                sum.add(Counts { passed, failed, skipped: 0 });
             }
         }
         sum
     }
 
     /// Parses the summary line of pytest.
-    pub fn of_pytest(lines: &[String]) -> Tally {
-        let is_last = |line: &&String| line.starts_with('=') && line.contains(" in ");
-        lines.iter().rev().find(is_last).map_or(Tally::default(), |line| Tally {
-            passed: before(line, " passed"),
-            failed: before(line, " failed") + before(line, " error"),
+    pub fn from_pytest(lines: &[String]) -> Counts {
+        let is_summary = |line: &&String| line.starts_with('=') && line.contains(" in ");
+        lines.iter().rev().find(is_summary).map_or(Counts::default(), |line| Counts {
+            passed: count_before(line, " passed"),
+            failed: count_before(line, " failed") + count_before(line, " error"),
             skipped: 0,
         })
     }
@@ -78,16 +79,16 @@ impl Tally {
 
 /// Returns the names of the failed tests in the output of `cargo test`.
 pub fn failures(lines: &[String]) -> Vec<&str> {
-    let failed = |line: &String| line.starts_with("test ") && line.ends_with(" ... FAILED");
+    let is_failure = |line: &String| line.starts_with("test ") && line.ends_with(" ... FAILED");
     lines
         .iter()
-        .filter(|line| failed(line))
+        .filter(|line| is_failure(line))
         .map(|line| &line["test ".len()..line.len() - " ... FAILED".len()])
         .collect()
 }
 
 /// Returns the names of the ignored tests whose reason mentions `--long`.
-pub fn ignored_until_long(lines: &[String]) -> Vec<&str> {
+pub fn long_only_tests(lines: &[String]) -> Vec<&str> {
     let ignored = lines.iter().filter_map(|line| line.split_once(" ... ignored, "));
     let long = ignored.filter(|(_, reason)| reason.contains("--long"));
     long.filter_map(|(test, _)| test.strip_prefix("test ")).collect()
@@ -99,29 +100,29 @@ pub fn skips(lines: &[String]) -> Vec<(&str, &str)> {
 }
 
 /// The prefix of a fixture's panic message when its server did not start.
-const NO_SERVER: &str = "server did not start: ";
+const STARTUP_FAILURE: &str = "server did not start: ";
 
 /// Returns true if `test` failed only because a fixture's server did not start. No other failure
 /// may be retried: an assertion that fails even once has found a bug.
-pub fn lacked_only_a_server(lines: &[String], test: &str) -> bool {
+pub fn is_startup_failure(lines: &[String], test: &str) -> bool {
     let heading = format!("---- {test} stdout ----");
     let is_end = |line: &&String| line.starts_with("---- ") || *line == "failures:";
     let is_fixture = |panic: &str| panic.contains("leasehold-testkit/");
-    let lacked = |start: usize| {
+    let only_startup_failed = |start: usize| {
         let output: Vec<&String> = lines[start + 1..].iter().take_while(|it| !is_end(it)).collect();
         let mut panics =
             output.windows(2).filter(|pair| pair[0].contains(" panicked at ")).peekable();
         panics.peek().is_some()
-            && panics.all(|pair| is_fixture(pair[0]) && pair[1].starts_with(NO_SERVER))
+            && panics.all(|pair| is_fixture(pair[0]) && pair[1].starts_with(STARTUP_FAILURE))
     };
     // Tests in different binaries may have the same name.
-    let outputs: Vec<usize> = (0..lines.len()).filter(|at| lines[*at] == heading).collect();
+    let starts: Vec<usize> = (0..lines.len()).filter(|i| lines[*i] == heading).collect();
     let failed = failures(lines).iter().filter(|name| **name == test).count();
-    outputs.len() == failed && outputs.into_iter().all(lacked)
+    starts.len() == failed && starts.into_iter().all(only_startup_failed)
 }
 
-fn before(line: &str, word: &str) -> u64 {
-    let count = line.split(word).next().and_then(|text| text.rsplit(' ').next());
+fn count_before(line: &str, label: &str) -> u64 {
+    let count = line.split(label).next().and_then(|text| text.rsplit(' ').next());
     count.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
@@ -129,24 +130,24 @@ fn before(line: &str, word: &str) -> u64 {
 #[derive(Clone, Debug, Default)]
 pub struct Row {
     pub group: String,
-    pub tally: Tally,
-    pub took: Duration,
+    pub counts: Counts,
+    pub time: Duration,
     /// The CPU time of its commands, and of the servers that they have stopped.
     pub cpu: Duration,
     /// The output of its commands.
     pub output: Vec<String>,
     /// Messages about its failures and skips.
-    pub remarks: Vec<String>,
+    pub notes: Vec<String>,
     /// The number of tests that were retried because their server did not start.
     pub retries: u64,
 }
 
 impl Row {
     /// Returns the result of a group that could not run.
-    pub fn failed(group: &str, why: &dyn fmt::Display) -> Row {
-        let (tally, remarks) =
-            (Tally { failed: 1, ..Tally::default() }, vec![format!("{group}: {why}")]);
-        Row { group: group.into(), tally, remarks, ..Row::default() }
+    pub fn failed(group: &str, reason: &dyn fmt::Display) -> Row {
+        let (counts, notes) =
+            (Counts { failed: 1, ..Counts::default() }, vec![format!("{group}: {reason}")]);
+        Row { group: group.into(), counts, notes, ..Row::default() }
     }
 }
 
@@ -154,13 +155,13 @@ impl Row {
 #[derive(Debug)]
 pub struct Report {
     pub rows: Vec<Row>,
-    pub took: Duration,
+    pub time: Duration,
 }
 
 impl Report {
-    pub fn sum(&self) -> Tally {
-        let mut sum = Tally::default();
-        self.rows.iter().for_each(|row| sum.add(row.tally));
+    pub fn total(&self) -> Counts {
+        let mut sum = Counts::default();
+        self.rows.iter().for_each(|row| sum.add(row.counts));
         sum
     }
 }
@@ -175,25 +176,25 @@ impl fmt::Display for Report {
             "{:width$}  {:>7}  {:>7}  {:>7}  {:>8}  {:>11}",
             "group", "passed", "failed", "skipped", "seconds", "CPU seconds"
         )?;
-        for Row { group, tally, took, cpu, .. } in &self.rows {
-            let Tally { passed, failed, skipped } = tally;
+        for Row { group, counts, time, cpu, .. } in &self.rows {
+            let Counts { passed, failed, skipped } = counts;
             writeln!(
                 f,
                 "{group:width$}  {passed:>7}  {failed:>7}  {skipped:>7}  {:>8.1}  {:>11.1}",
-                took.as_secs_f64(),
+                time.as_secs_f64(),
                 cpu.as_secs_f64()
             )?;
         }
-        for remark in self.rows.iter().flat_map(|row| &row.remarks) {
-            writeln!(f, "{remark}")?;
+        for note in self.rows.iter().flat_map(|row| &row.notes) {
+            writeln!(f, "{note}")?;
         }
-        let sum = self.sum();
+        let sum = self.total();
         let retries: u64 = self.rows.iter().map(|row| row.retries).sum();
         let cpu: Duration = self.rows.iter().map(|row| row.cpu).sum();
         writeln!(
             f,
             "{:.0} s after the build, {:.0} s of CPU time",
-            self.took.as_secs_f64(),
+            self.time.as_secs_f64(),
             cpu.as_secs_f64()
         )?;
         write!(f, "{} passed, {} failed, {} skipped, ", sum.passed, sum.failed, sum.skipped)?;
@@ -206,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_closing_lines_of_all_test_programs_are_summed() {
+    fn summaries_of_all_test_binaries_are_added_up() {
         let lines = [
             "running 3 tests",
             "test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.00s",
@@ -215,21 +216,21 @@ mod tests {
         ];
 
         let lines = lines.map(String::from);
-        let tally = Tally::of_cargo(&lines);
-        assert_eq!(tally, Tally { passed: 15, failed: 2, skipped: 0 });
+        let counts = Counts::from_cargo(&lines);
+        assert_eq!(counts, Counts { passed: 15, failed: 2, skipped: 0 });
         assert_eq!(failures(&lines), ["a"]);
     }
 
     #[test]
-    fn a_test_is_retried_only_if_a_fixture_alone_failed_for_lack_of_its_server() {
+    fn test_is_retried_only_if_server_did_not_start() {
         let fixture = "thread 'a' panicked at crates/leasehold-testkit/src/process.rs:1:1:\nserver did not start: etcd";
         let assertion = "thread 'a' panicked at tests/kinds.rs:1:1:\nassertion failed: held <= 3";
         let imitation = "thread 'a' panicked at tests/kinds.rs:1:1:\nserver did not start: etcd";
         let is_retried = |outputs: &[&str]| {
-            let of_one = |output| format!("test a ... FAILED\n---- a stdout ----\n{output}\n");
-            let text: String = outputs.iter().map(of_one).collect();
+            let section = |output| format!("test a ... FAILED\n---- a stdout ----\n{output}\n");
+            let text: String = outputs.iter().map(section).collect();
             let text = format!("{text}---- b stdout ----\n{assertion}\nfailures:");
-            lacked_only_a_server(&text.lines().map(String::from).collect::<Vec<_>>(), "a")
+            is_startup_failure(&text.lines().map(String::from).collect::<Vec<_>>(), "a")
         };
 
         assert!(is_retried(&[fixture]));
@@ -241,32 +242,32 @@ mod tests {
     }
 
     #[test]
-    fn the_closing_line_of_pytest_is_read() {
-        let tally = |line: &str| Tally::of_pytest(&["== FAILURES ==".into(), line.into()]);
+    fn pytest_summary_is_parsed() {
+        let counts = |line: &str| Counts::from_pytest(&["== FAILURES ==".into(), line.into()]);
 
-        let some = "==== 2 failed, 12 passed, 3 skipped, 9 deselected, 1 error in 7.02s ====";
-        assert_eq!(tally(some), Tally { passed: 12, failed: 3, skipped: 0 });
-        assert_eq!(tally("== 1 passed in 0.01s =="), Tally { passed: 1, ..Tally::default() });
-        assert_eq!(tally("Killed"), Tally::default());
+        let mixed = "==== 2 failed, 12 passed, 3 skipped, 9 deselected, 1 error in 7.02s ====";
+        assert_eq!(counts(mixed), Counts { passed: 12, failed: 3, skipped: 0 });
+        assert_eq!(counts("== 1 passed in 0.01s =="), Counts { passed: 1, ..Counts::default() });
+        assert_eq!(counts("Killed"), Counts::default());
     }
 
     #[test]
-    fn the_summaries_of_the_clients_tools_are_read() {
-        let tally = |text: &str| {
-            let tally = Tally::of_client(&text.lines().map(String::from).collect::<Vec<_>>());
-            [tally.passed, tally.failed, tally.skipped]
+    fn client_tool_summaries_are_parsed() {
+        let counts = |text: &str| {
+            let counts = Counts::from_client(&text.lines().map(String::from).collect::<Vec<_>>());
+            [counts.passed, counts.failed, counts.skipped]
         };
 
         let class = "[INFO] Tests run: 2, Failures: 0, Errors: 0, Skipped: 0, Time elapsed: 1 s";
         let module = "[ERROR] Tests run: 10, Failures: 1, Errors: 2, Skipped: 3";
-        assert_eq!(tally(&format!("{class}\n{module}")), [4, 3, 3]);
-        assert_eq!(tally("# Subtest: a\n# tests 9\n# pass 6\n# fail 1\n# skipped 2"), [6, 1, 2]);
-        assert_eq!(tally("--- PASS: TestA\n    --- PASS: TestA/b\n--- FAIL: TestB"), [1, 1, 0]);
-        assert_eq!(tally("102 passed, 1 failed, 6 skipped"), [102, 1, 0]);
+        assert_eq!(counts(&format!("{class}\n{module}")), [4, 3, 3]);
+        assert_eq!(counts("# Subtest: a\n# tests 9\n# pass 6\n# fail 1\n# skipped 2"), [6, 1, 2]);
+        assert_eq!(counts("--- PASS: TestA\n    --- PASS: TestA/b\n--- FAIL: TestB"), [1, 1, 0]);
+        assert_eq!(counts("102 passed, 1 failed, 6 skipped"), [102, 1, 0]);
     }
 
     #[test]
-    fn skipped_tests_and_those_for_long_runs_are_found() {
+    fn skipped_and_long_only_tests_are_found() {
         let lines = [
             "test a::child ... ignored, the entry point of a child process",
             "test a::soak ... ignored, run by `cargo xtask test --long`",
@@ -274,12 +275,12 @@ mod tests {
         ];
 
         let lines = lines.map(String::from);
-        assert_eq!(ignored_until_long(&lines), ["a::soak"]);
+        assert_eq!(long_only_tests(&lines), ["a::soak"]);
         assert_eq!(skips(&lines), [("a::as_root", "needs root")]);
     }
 
     #[test]
-    fn cpu_time_is_shown_for_each_group_and_in_total() {
+    fn cpu_time_is_shown_per_group_and_in_total() {
         let row = |group: &str, seconds| Row {
             group: group.into(),
             cpu: Duration::from_secs(seconds),
@@ -287,7 +288,7 @@ mod tests {
         };
 
         let text =
-            Report { rows: vec![row("a", 2), row("b", 5)], took: Duration::ZERO }.to_string();
+            Report { rows: vec![row("a", 2), row("b", 5)], time: Duration::ZERO }.to_string();
 
         assert!(
             text.lines().any(|line| line.starts_with("b ") && line.ends_with(" 5.0")),
@@ -297,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_counts_passes_failures_skips_and_retries() {
-        let tally = Tally { passed: 4, failed: 0, skipped: 3 };
-        let units = Row { group: "units".into(), tally, retries: 2, ..Row::default() };
+    fn last_line_counts_results_and_retries() {
+        let counts = Counts { passed: 4, failed: 0, skipped: 3 };
+        let units = Row { group: "units".into(), counts, retries: 2, ..Row::default() };
         let report =
-            Report { rows: vec![units, Row::failed("faults", &"left 7")], took: Duration::ZERO };
+            Report { rows: vec![units, Row::failed("faults", &"left 7")], time: Duration::ZERO };
 
         let text = report.to_string();
         assert_eq!(

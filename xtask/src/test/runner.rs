@@ -1,11 +1,11 @@
 //! Runs one test group in its own temporary directory, and collects its result.
 
-use super::binaries::Binary;
-use super::groups::{Group, How, Lane};
-use super::report::{Row, Tally};
+use super::binaries::TestBinary;
+use super::groups::{Group, Kind, Lane};
+use super::report::{Counts, Row};
 use super::{install, packages};
 use crate::docs::{self, Check};
-use crate::processes::{self, Outcome, Process};
+use crate::processes::{self, LeakedProcess, Outcome};
 use crate::{cross, tree};
 use std::path::Path;
 use std::process::Command;
@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use std::{env, io};
 
 /// A command's timeout: the default, and the one for `--long` or a low priority.
-const COMMAND_MAX: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(3 * 3600)];
+const TIMEOUTS: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(3 * 3600)];
 
 /// The state that all groups share.
 pub struct Setup<'a> {
     pub root: &'a Path,
     pub long: bool,
-    pub clouds: packages::Clouds,
-    pub binaries: Vec<Binary>,
+    pub clouds: packages::CloudServers,
+    pub binaries: Vec<TestBinary>,
 }
 
 /// A running group.
@@ -28,7 +28,7 @@ pub struct GroupRun<'a> {
     pub setup: &'a Setup<'a>,
     pub group: &'a Group,
     /// The tests' temporary directory. A process that still refers to it afterwards has leaked.
-    pub place: &'a Path,
+    pub temp_dir: &'a Path,
     pub result: Row,
 }
 
@@ -37,46 +37,46 @@ pub struct GroupRun<'a> {
 /// # Errors
 /// Fails if the temporary directory cannot be created.
 pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
-    let place = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
+    let temp_dir = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
     let (started, cpu_before) = (Instant::now(), processes::cpu_time());
     let result = Row { group: group.name.clone(), ..Row::default() };
-    let mut run = GroupRun { setup, group, place: place.path(), result };
+    let mut run = GroupRun { setup, group, temp_dir: temp_dir.path(), result };
     if let Err(error) = run.dispatch() {
         run.fail(&error.to_string());
     }
-    run.note_leftovers(processes::sweep(place.path()));
-    Ok(Row { took: started.elapsed(), cpu: processes::cpu_time() - cpu_before, ..run.result })
+    run.report_leaks(processes::kill_leaked(temp_dir.path()));
+    Ok(Row { time: started.elapsed(), cpu: processes::cpu_time() - cpu_before, ..run.result })
 }
 
 impl GroupRun<'_> {
     fn dispatch(&mut self) -> io::Result<()> {
-        let (root, place) = (self.setup.root, self.place);
-        let checks = match &self.group.how {
-            How::Rust(selection) => return self.run_selection(selection),
-            How::DocTests => return self.run_doc_tests(),
-            How::Python(tests) => return self.run_python(tests),
-            How::Windows => return self.run_windows(),
-            How::Chaos => return self.run_pytest(self.pytest(".")?.arg("chaos")),
-            How::Client(client) => return self.run_client(client),
-            How::Completions => self.check_completions()?,
-            How::Docs => docs::check_all(root, place)?,
-            How::Install if self.setup.long => install::check(root, place, &install::PACKAGES)?,
-            How::Install => install::check(root, place, &[install::WHEEL])?,
-            How::Builds => {
-                let of_documents = docs::check_builds(root, place)?;
-                [of_documents, install::check(root, place, &install::FROM_GIT)?].concat()
+        let (root, temp_dir) = (self.setup.root, self.temp_dir);
+        let checks = match &self.group.kind {
+            Kind::Rust(selection) => return self.run_selection(selection),
+            Kind::DocTests => return self.run_doc_tests(),
+            Kind::Python(tests) => return self.run_python(tests),
+            Kind::Windows => return self.run_windows(),
+            Kind::Chaos => return self.run_pytest(self.pytest_command(".")?.arg("chaos")),
+            Kind::Client(client) => return self.run_client(client),
+            Kind::Completions => self.check_completions()?,
+            Kind::Docs => docs::check_all(root, temp_dir)?,
+            Kind::Install if self.setup.long => install::check(root, temp_dir, &install::PACKAGES)?,
+            Kind::Install => install::check(root, temp_dir, &[install::WHEEL])?,
+            Kind::Builds => {
+                let docs_checks = docs::check_builds(root, temp_dir)?;
+                [docs_checks, install::check(root, temp_dir, &install::FROM_GIT)?].concat()
             }
-            How::Macos => {
-                let wrong = (!cross::check_for_macos(root)?).then(|| "see above".to_owned());
-                vec![Check { what: "type-check for macOS".into(), wrong }]
+            Kind::Macos => {
+                let failure = (!cross::check_for_macos(root)?).then(|| "see above".to_owned());
+                vec![Check { name: "type-check for macOS".into(), failure }]
             }
         };
-        for Check { what, wrong } in checks {
-            let verdict = if wrong.is_none() { "ok" } else { "FAILED" };
-            self.result.output.push(format!("{what} ... {verdict}"));
-            match wrong {
-                Some(wrong) => self.fail(&format!("{what}: {wrong}")),
-                None => self.result.tally.passed += 1,
+        for Check { name, failure } in checks {
+            let verdict = if failure.is_none() { "ok" } else { "FAILED" };
+            self.result.output.push(format!("{name} ... {verdict}"));
+            match failure {
+                Some(failure) => self.fail(&format!("{name}: {failure}")),
+                None => self.result.counts.passed += 1,
             }
         }
         Ok(())
@@ -84,27 +84,27 @@ impl GroupRun<'_> {
 
     /// Runs one of the group's commands, and records its output.
     pub(super) fn execute(&mut self, command: &mut Command) -> io::Result<Outcome> {
-        let own = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "PATH"));
-        let path = own.map(Into::into).or_else(|| env::var_os("PATH")).unwrap_or_default();
-        let folders = env::split_paths(&path).chain(self.setup.clouds.folders.iter().cloned());
+        let custom = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "PATH"));
+        let path = custom.map(Into::into).or_else(|| env::var_os("PATH")).unwrap_or_default();
+        let folders = env::split_paths(&path).chain(self.setup.clouds.bin_dirs.iter().cloned());
         command.env("PATH", env::join_paths(folders).map_err(io::Error::other)?);
-        command.env("TMPDIR", self.place).env_remove("LEASEHOLD_URL");
+        command.env("TMPDIR", self.temp_dir).env_remove("LEASEHOLD_URL");
         let may_starve = self.group.lane(self.setup.long) == Lane::Background;
-        let limit = COMMAND_MAX[usize::from(self.setup.long || may_starve)];
-        let (outcome, left) = processes::run(command, limit, self.place)?;
-        self.result.output.extend(outcome.errors.iter().chain(&outcome.lines).cloned());
-        self.note_leftovers(left);
+        let timeout = TIMEOUTS[usize::from(self.setup.long || may_starve)];
+        let (outcome, leaked) = processes::run(command, timeout, self.temp_dir)?;
+        self.result.output.extend(outcome.stderr.iter().chain(&outcome.stdout).cloned());
+        self.report_leaks(leaked);
         if outcome.status.is_none() {
-            self.remark(&format!("timed out after {limit:?}"));
+            self.note(&format!("timed out after {timeout:?}"));
         }
         Ok(outcome)
     }
 
     /// Adds the test counts that a command has reported.
-    pub(super) fn count(&mut self, outcome: &Outcome, tally: Tally) {
-        self.result.tally.add(tally);
+    pub(super) fn record(&mut self, outcome: &Outcome, counts: Counts) {
+        self.result.counts.add(counts);
         // A test binary that crashed or did not build prints no summary line.
-        if !outcome.success() && tally.failed == 0 {
+        if !outcome.success() && counts.failed == 0 {
             self.fail("a command failed without naming a test");
         }
     }
@@ -114,22 +114,22 @@ impl GroupRun<'_> {
         if env::var_os("CI").is_some_and(|value| !value.is_empty()) {
             return self.fail(&format!("{test} was skipped, which fails in CI: {reason}"));
         }
-        self.result.tally.skipped += 1;
-        self.remark(&format!("{test} was skipped: {reason}"));
+        self.result.counts.skipped += 1;
+        self.note(&format!("{test} was skipped: {reason}"));
     }
 
-    pub(super) fn remark(&mut self, text: &str) {
-        self.result.remarks.push(format!("{}: {text}", self.group.name));
+    pub(super) fn note(&mut self, text: &str) {
+        self.result.notes.push(format!("{}: {text}", self.group.name));
     }
 
-    fn fail(&mut self, why: &str) {
-        self.result.tally.failed += 1;
-        self.remark(why);
+    fn fail(&mut self, reason: &str) {
+        self.result.counts.failed += 1;
+        self.note(reason);
     }
 
-    fn note_leftovers(&mut self, left: Vec<Process>) {
-        for Process { pid, what } in left {
-            self.fail(&format!("process {pid} was left running and had to be killed: {what}"));
+    fn report_leaks(&mut self, leaked: Vec<LeakedProcess>) {
+        for LeakedProcess { pid, command } in leaked {
+            self.fail(&format!("process {pid} was left running and had to be killed: {command}"));
         }
     }
 
@@ -142,12 +142,12 @@ impl GroupRun<'_> {
             ("completions zsh", "grep -q '#compdef' <<<\"$text\""),
             ("man", "grep -q '.TH leasehold' <<<\"$text\""),
         ];
-        let check = |(words, test): (&str, &str)| {
+        let check = |(args, test): (&str, &str)| {
             let mut bash = Command::new("bash");
-            bash.args(["-c", &format!("text=$(\"$0\" {words}) && {test}")]);
-            let status = bash.arg(tree::program(self.setup.root)).status()?;
-            let wrong = (!status.success()).then(|| "printed nothing usable".to_owned());
-            Ok(Check { what: format!("leasehold {words}"), wrong })
+            bash.args(["-c", &format!("text=$(\"$0\" {args}) && {test}")]);
+            let status = bash.arg(tree::debug_cli(self.setup.root)).status()?;
+            let failure = (!status.success()).then(|| "printed nothing usable".to_owned());
+            Ok(Check { name: format!("leasehold {args}"), failure })
         };
         scripts.into_iter().map(check).collect()
     }

@@ -1,9 +1,9 @@
 //! Runs the Windows build under Wine: the library's tests, then the CLI and the clients end to end.
 
 use super::packages;
-use super::report::{self, Tally};
+use super::report::{self, Counts};
 use super::runner::GroupRun;
-use crate::processes::succeed;
+use crate::processes::must_run;
 use crate::{cross, tree};
 use leasehold_testkit::redis::RedisServer;
 use std::io;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Selects the unit tests and conformance suites, including those that need a Redis server.
-const RUST_TESTS: &str = "--no-fail-fast --lib --bins --test windows -- --include-ignored";
+const CARGO_TEST_ARGS: &str = "--no-fail-fast --lib --bins --test windows -- --include-ignored";
 
 impl GroupRun<'_> {
     pub(super) fn run_windows(&mut self) -> io::Result<()> {
@@ -19,22 +19,22 @@ impl GroupRun<'_> {
         packages::install_missing(&packages::WINE)?;
         // With a test among the targets, the dependencies get the same features as in the test
         // build.
-        let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS)?;
-        succeed(build.args(cross::PORTABLE).args(["--bins", "--test", "windows"]))?;
-        let built = tree::target(root).join(cross::WINDOWS).join("debug");
-        build_shim(root, &built)?;
-        self.run_rust_under_wine(&built)?;
+        let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS_TARGET)?;
+        must_run(build.args(cross::TEST_CRATES).args(["--bins", "--test", "windows"]))?;
+        let out_dir = tree::target(root).join(cross::WINDOWS_TARGET).join("debug");
+        build_shim(root, &out_dir)?;
+        self.run_rust_under_wine(&out_dir)?;
 
-        let mut pytest = self.pytest("clients/windows")?;
-        pytest.env("LEASEHOLD_WINDOWS_PROGRAM", built.join("leasehold.exe"));
+        let mut pytest = self.pytest_command("clients/windows")?;
+        pytest.env("LEASEHOLD_WINDOWS_PROGRAM", out_dir.join("leasehold.exe"));
         self.run_pytest(pytest.env("LEASEHOLD_WINDOWS_CACHE", tree::target(root).join("windows")))
     }
 
     fn run_rust_under_wine(&mut self, shim: &Path) -> io::Result<()> {
         let (root, redis) = (self.setup.root, RedisServer::start());
-        let wine = [("WINEPREFIX", self.place.join("wine")), ("WINEPATH", shim.to_path_buf())];
-        let mut cargo = cross::cargo(root, "test", cross::WINDOWS)?;
-        cargo.args(cross::PORTABLE).args(RUST_TESTS.split(' '));
+        let wine = [("WINEPREFIX", self.temp_dir.join("wine")), ("WINEPATH", shim.to_path_buf())];
+        let mut cargo = cross::cargo(root, "test", cross::WINDOWS_TARGET)?;
+        cargo.args(cross::TEST_CRATES).args(CARGO_TEST_ARGS.split(' '));
         cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
         cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.url());
@@ -44,16 +44,16 @@ impl GroupRun<'_> {
         command.arg(cargo.get_program()).args(cargo.get_args()).current_dir(root);
         command.envs(cargo.get_envs().filter_map(|(name, value)| Some((name, value?))));
         let outcome = self.execute(&mut command)?;
-        report::failures(&outcome.lines).into_iter().for_each(|test| self.remark(test));
-        self.count(&outcome, Tally::of_cargo(&outcome.lines));
+        report::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
+        self.record(&outcome, Counts::from_cargo(&outcome.stdout));
         Ok(())
     }
 }
 
 /// Builds a replacement for the system library that Wine lacks, in `folder`.
 fn build_shim(root: &Path, folder: &Path) -> io::Result<()> {
-    let mut zig = Command::new(cross::zig(root)?.join("zig"));
+    let mut zig = Command::new(cross::zig_dir(root)?.join("zig"));
     zig.args(["cc", "-target", "x86_64-windows-gnu", "-shared", "-o"]);
     zig.arg(folder.join("bcryptprimitives.dll"));
-    succeed(zig.arg(root.join("xtask/src/test/bcryptprimitives.c")).arg("-ladvapi32"))
+    must_run(zig.arg(root.join("xtask/src/test/bcryptprimitives.c")).arg("-ladvapi32"))
 }

@@ -3,8 +3,8 @@
 use super::Violation;
 use super::source::Source;
 
-const FILE_LINES_MAX: usize = 800;
-const FILE_LINES_SOFT: usize = 400;
+const MAX_LINES: usize = 800;
+const SOFT_MAX_LINES: usize = 400;
 const PARAMETERS_MAX: usize = 4;
 
 /// Functions whose parameters are set by a trait of another crate.
@@ -12,13 +12,13 @@ const FOREIGN_SIGNATURES: [&str; 1] = ["verify_server_cert"];
 
 /// In the library, only `world` may use these paths. Clippy's `disallowed-methods` would also apply
 /// to the library's tests.
-const WORLD_ONLY: &str = "std::time::Instant std::time::SystemTime std::thread::spawn \
+const RUNTIME_ONLY_PATHS: &str = "std::time::Instant std::time::SystemTime std::thread::spawn \
     std::thread::sleep std::thread::Builder std::thread::scope std::thread::* tokio::time \
     tokio::spawn tokio::task::spawn tokio::task::spawn_blocking tokio::task::spawn_local \
     tokio::runtime::Builder tokio::runtime::Runtime getrandom rustix::time rustix::thread rustix::rand";
 
 /// The paths that `leasehold-wire` must not use. `leasehold-core` has no `std` at all.
-const IMPURE: &str = "std::net std::fs std::env std::process std::thread std::io \
+const IMPURE_PATHS: &str = "std::net std::fs std::env std::process std::thread std::io \
     std::time::Instant std::time::SystemTime";
 
 /// A statement with these keywords belongs in its own file if it has parameters or a condition.
@@ -26,20 +26,20 @@ const SQL: [&str; 6] =
     ["SELECT ", "INSERT INTO ", "INSERT OR ", "UPDATE OR ", "DELETE FROM ", "CREATE TABLE "];
 
 pub fn check(source: &Source) -> Vec<Violation> {
-    let mut found = Vec::new();
-    let mut report = |line: usize, what: &str, fix: &str| {
-        found.push(Violation::new(&source.path, line, what, fix));
+    let mut violations = Vec::new();
+    let mut report = |line: usize, message: &str, fix: &str| {
+        violations.push(Violation::new(&source.path, line, message, fix));
     };
     let is_in = |name: &str| source.path.starts_with(&format!("crates/{name}"));
     let (is_core, is_library) = (is_in("leasehold-core/"), is_in("leasehold/"));
     let is_pure = is_core || is_in("leasehold-wire/");
-    if source.lines > FILE_LINES_MAX {
-        report(1, &format!("{} lines, at most {FILE_LINES_MAX}", source.lines), "split the file");
+    if source.lines > MAX_LINES {
+        report(1, &format!("{} lines, at most {MAX_LINES}", source.lines), "split the file");
     }
     for ((line, name), count) in &source.functions {
         if *count > PARAMETERS_MAX && !FOREIGN_SIGNATURES.contains(&name.as_str()) {
-            let what = format!("`{name}` has {count} parameters, at most {PARAMETERS_MAX}");
-            report(*line, &what, "group them in a struct");
+            let message = format!("`{name}` has {count} parameters, at most {PARAMETERS_MAX}");
+            report(*line, &message, "group them in a struct");
         }
     }
     for (line, name) in source.calls.iter().filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
@@ -63,31 +63,31 @@ pub fn check(source: &Source) -> Vec<Violation> {
         report(*line, &format!("`{name}` lacks `# Cancel safety`"), "say what dropping it does");
     }
     for (line, path) in &source.paths {
-        if is_library && !is_in("leasehold/src/world/") && is_under(path, WORLD_ONLY) {
+        if is_library && !is_in("leasehold/src/world/") && is_under(path, RUNTIME_ONLY_PATHS) {
             report(
                 *line,
                 &format!("`{path}` outside `world`"),
                 "use the `World` that you are given",
             );
         }
-        if is_pure && is_under(path, if is_core { "std" } else { IMPURE }) {
+        if is_pure && is_under(path, if is_core { "std" } else { IMPURE_PATHS }) {
             report(*line, &format!("`{path}` in a pure crate"), "take the value as an argument");
         }
     }
-    for line in source.asyncs.iter().filter(|_| is_pure) {
+    for line in source.async_lines.iter().filter(|_| is_pure) {
         report(*line, "async in a pure crate", "move it to the driver");
     }
-    found
+    violations
 }
 
-pub fn note(Source { path, lines, .. }: &Source) -> Option<String> {
-    let is_over = (FILE_LINES_SOFT + 1..=FILE_LINES_MAX).contains(lines);
-    is_over.then(|| format!("{path} has {lines} lines without tests, aim for {FILE_LINES_SOFT}"))
+pub fn soft_limit_note(Source { path, lines, .. }: &Source) -> Option<String> {
+    let is_over = (SOFT_MAX_LINES + 1..=MAX_LINES).contains(lines);
+    is_over.then(|| format!("{path} has {lines} lines without tests, aim for {SOFT_MAX_LINES}"))
 }
 
-fn is_under(path: &str, parents: &str) -> bool {
-    let mut rests = parents.split(' ').filter_map(|parent| path.strip_prefix(parent));
-    rests.any(|rest| rest.is_empty() || rest.starts_with("::"))
+fn is_under(path: &str, prefixes: &str) -> bool {
+    let mut suffixes = prefixes.split(' ').filter_map(|prefix| path.strip_prefix(prefix));
+    suffixes.any(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
 #[cfg(test)]
@@ -96,11 +96,11 @@ mod tests {
     use crate::tree::TextFile;
 
     fn count(path: &str, text: &str) -> usize {
-        check(&Source::read(&TextFile::new(format!("crates/{path}"), text)).unwrap()).len()
+        check(&Source::parse(&TextFile::new(format!("crates/{path}"), text)).unwrap()).len()
     }
 
     #[test]
-    fn each_rule_applies_to_shipped_code_and_not_to_tests() {
+    fn rules_apply_to_shipped_code_but_not_tests() {
         for (name, text) in [
             ("leasehold", "fn a() { b().unwrap(); }"),
             ("leasehold", "fn a() { format!(\"{}\", b().unwrap()); }"),

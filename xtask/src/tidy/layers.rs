@@ -31,37 +31,38 @@ type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
 
 pub fn check(sources: &[Source]) -> Vec<Violation> {
     let modules: BTreeMap<Module, &Source> =
-        sources.iter().filter_map(|source| Some((module(&source.path)?, source))).collect();
+        sources.iter().filter_map(|source| Some((module_of(&source.path)?, source))).collect();
     let mut graph = Graph::new();
-    for (here, source) in &modules {
+    for (current, source) in &modules {
         for (line, path) in &source.paths {
-            if let Some(used) = resolve(&modules, here.clone(), path.split("::").collect(), 8) {
+            if let Some(used) = resolve(&modules, current.clone(), path.split("::").collect(), 8) {
                 graph.entry(&source.path).or_default().entry(&used.path).or_insert(*line);
             }
         }
     }
     let reach: BTreeMap<_, _> = graph.keys().map(|&from| (from, reachable(&graph, from))).collect();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (&from, used) in &graph {
         for (&to, &line) in used {
             let is_cycle =
-                folder(from) != folder(to) && reach.get(to).is_some_and(|it| it.contains(from));
+                dir_of(from) != dir_of(to) && reach.get(to).is_some_and(|it| it.contains(from));
             let cycle = "this forms a cycle across directories: move the shared part below both";
-            let problem = forbidden(from, to).or(is_cycle.then_some(cycle));
-            found.extend(problem.map(|fix| Violation::new(from, line, format!("uses {to}"), fix)));
+            let problem = violated_rule(from, to).or(is_cycle.then_some(cycle));
+            violations
+                .extend(problem.map(|fix| Violation::new(from, line, format!("uses {to}"), fix)));
         }
     }
-    found
+    violations
 }
 
 /// Returns the module of a file under `src/`: `engines/redis/mod.rs` is `engines::redis`.
-fn module(file: &str) -> Option<Module<'_>> {
+fn module_of(file: &str) -> Option<Module<'_>> {
     let (root, path) = file.strip_suffix(".rs")?.split_at(file.find("/src/")? + "/src/".len());
     let is_root = matches!(path, "lib" | "main");
     Some((root, path.split('/').filter(|name| !is_root && *name != "mod").collect()))
 }
 
-fn folder(file: &str) -> &str {
+fn dir_of(file: &str) -> &str {
     file.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
@@ -69,31 +70,31 @@ fn folder(file: &str) -> &str {
 /// Returns `None` for a path into another crate.
 fn resolve<'a>(
     modules: &BTreeMap<Module<'a>, &'a Source>,
-    mut at: Module<'a>,
+    mut module: Module<'a>,
     path: Vec<&'a str>,
-    hops: usize,
+    max_hops: usize,
 ) -> Option<&'a Source> {
     for (index, &name) in path.iter().enumerate() {
         match name {
-            "crate" => at.1.clear(),
-            "super" => drop(at.1.pop()),
+            "crate" => module.1.clear(),
+            "super" => drop(module.1.pop()),
             "self" => {}
             _ => {
-                let source = *modules.get(&at)?;
-                at.1.push(name);
-                if modules.contains_key(&at) {
+                let source = *modules.get(&module)?;
+                module.1.push(name);
+                if modules.contains_key(&module) {
                     continue;
                 }
-                at.1.pop();
+                module.1.pop();
                 let Some((_, import)) = source.imports.iter().find(|it| it.0 == name) else {
                     return Some(source).filter(|_| index > 0);
                 };
                 let path = import.split("::").chain(path[index + 1..].iter().copied()).collect();
-                return resolve(modules, at, path, hops.checked_sub(1)?);
+                return resolve(modules, module, path, max_hops.checked_sub(1)?);
             }
         }
     }
-    modules.get(&at).copied()
+    modules.get(&module).copied()
 }
 
 fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
@@ -106,24 +107,24 @@ fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
 }
 
 /// Returns the rule that a dependency between two files violates, if any.
-fn forbidden(from: &str, to: &str) -> Option<&'static str> {
-    let ((root, from), (_, to)) = (module(from)?, module(to)?);
+fn violated_rule(from: &str, to: &str) -> Option<&'static str> {
+    let ((root, from), (_, to)) = (module_of(from)?, module_of(to)?);
     let (_, layers) = LAYERS.iter().find(|(folder, _)| *folder == root)?;
     let layer = |path: &[&str]| match path.first() {
         Some(top) => layers.split(' ').position(|layer| layer == *top),
         None => Some(0),
     };
-    let (Some(upper), Some(lower)) = (layer(&from), layer(&to)) else {
+    let (Some(from_layer), Some(to_layer)) = (layer(&from), layer(&to)) else {
         return Some("add the new module to the layers in xtask/src/tidy/layers.rs");
     };
     match (&from[..], &to[..]) {
-        _ if upper > lower => Some("a module may use only the layers below it"),
+        _ if from_layer > to_layer => Some("a module may use only the layers below it"),
         ([from, ..], ["engines", ..]) if ENGINE_AGNOSTIC.contains(from) => {
             Some("use the contract in `engine`, and let `client` choose the engine")
         }
-        ([top, from, ..], [same, to, ..]) if top == same && from != to => {
-            let are_apart = SIBLINGS.iter().any(|(folder, shared)| folder == top && shared != to);
-            are_apart.then_some("siblings must not use each other: move the shared part below both")
+        ([top, from, ..], [to_top, to, ..]) if top == to_top && from != to => {
+            let isolated = SIBLINGS.iter().any(|(folder, shared)| folder == top && shared != to);
+            isolated.then_some("siblings must not use each other: move the shared part below both")
         }
         _ => None,
     }
@@ -134,10 +135,10 @@ mod tests {
     use super::*;
     use crate::tree::TextFile;
 
-    fn found(name: &str, files: &[(&str, &str)]) -> Vec<String> {
+    fn violating_files(name: &str, files: &[(&str, &str)]) -> Vec<String> {
         let root = format!("crates/{name}/src/");
         let file = |(path, text): &(&str, &str)| TextFile::new(format!("{root}{path}"), *text);
-        let sources: Vec<_> = files.iter().map(|it| Source::read(&file(it)).unwrap()).collect();
+        let sources: Vec<_> = files.iter().map(|it| Source::parse(&file(it)).unwrap()).collect();
         check(&sources).iter().map(|it| it.path.replace(&root, "")).collect()
     }
 
@@ -149,11 +150,11 @@ mod tests {
             ("engines/etcd.rs", ""),
             (path, text),
         ]);
-        found("leasehold", &files).is_empty()
+        violating_files("leasehold", &files).is_empty()
     }
 
     #[test]
-    fn a_module_uses_only_lower_layers() {
+    fn module_may_use_only_lower_layers() {
         assert!(is_allowed("driver.rs", "use crate::engine::Engine;"));
         assert!(is_allowed("driver.rs", "#[cfg(test)] mod tests { use crate::Client; }"));
         for text in [
@@ -168,17 +169,17 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_uses_no_other_engine_but_the_record_engine() {
+    fn engine_may_use_no_engine_but_record() {
         assert!(is_allowed("engines/mysql.rs", "use super::record::RecordEngine;"));
         assert!(!is_allowed("engines/mysql.rs", "use super::etcd::Session;"));
     }
 
     #[test]
-    fn a_cycle_stays_within_one_folder_in_any_crate() {
-        let cycle = |last: &str, back: &str| {
-            let root = format!("pub use {}::C;", last.replace('/', "::").replace(".rs", ""));
-            let files = [("a/mod.rs", "use b::B;"), ("a/b.rs", "use crate::C;"), (last, back)];
-            found("other", &[&files[..], &[("lib.rs", &root)]].concat())
+    fn cycle_across_directories_is_reported() {
+        let cycle = |file: &str, import: &str| {
+            let root = format!("pub use {}::C;", file.replace('/', "::").replace(".rs", ""));
+            let files = [("a/mod.rs", "use b::B;"), ("a/b.rs", "use crate::C;"), (file, import)];
+            violating_files("other", &[&files[..], &[("lib.rs", &root)]].concat())
         };
 
         assert_eq!(cycle("c.rs", "use crate::a::A;"), ["a/b.rs", "c.rs"]);

@@ -9,7 +9,7 @@ const RULES: [(&str, &[&str]); 7] = [
     ("crates/leasehold-wire", &["leasehold-core"]),
     ("crates/leasehold", &["leasehold-core", "leasehold-wire", "*"]),
     ("crates/leasehold-cli", &["leasehold", "*"]),
-    ("crates/leasehold-bench", &BENCH),
+    ("crates/leasehold-bench", &BENCH_DEPENDENCIES),
     ("crates/leasehold-sim", &["leasehold", "leasehold-core", "*"]),
     (
         "xtask",
@@ -18,7 +18,7 @@ const RULES: [(&str, &[&str]); 7] = [
 ];
 
 /// The libraries that the benchmarks compare, and those that run them, count and draw charts.
-const BENCH: [&str; 17] = [
+const BENCH_DEPENDENCIES: [&str; 17] = [
     "leasehold",
     "leasehold-testkit",
     "clap",
@@ -43,16 +43,16 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
     let Some((_, allowed)) = RULES.iter().find(|(known, _)| Some(*known) == folder) else {
         return Vec::new();
     };
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (line, name) in dependencies(&file.text) {
-        let is_free = allowed.contains(&"*") && !name.starts_with("leasehold");
-        if !is_free && !allowed.contains(&name) {
-            let what = format!("this crate may not depend on `{name}`");
+        let is_third_party = allowed.contains(&"*") && !name.starts_with("leasehold");
+        if !is_third_party && !allowed.contains(&name) {
+            let message = format!("this crate may not depend on `{name}`");
             let fix = "see the allowed dependencies in ARCHITECTURE.md";
-            found.push(Violation::new(&file.path, line, what, fix));
+            violations.push(Violation::new(&file.path, line, message, fix));
         }
     }
-    found
+    violations
 }
 
 /// Returns a crate's non-test dependencies, each with its line number.
@@ -61,9 +61,9 @@ fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
     for (number, line) in (1..).zip(manifest.lines().map(str::trim)) {
         if let Some(header) = line.strip_prefix('[') {
             section = header.trim_end_matches(']');
-            let own_section = section.rsplit_once('.').filter(|(kind, _)| ships(kind));
+            let own_section = section.rsplit_once('.').filter(|(kind, _)| is_shipped(kind));
             found.extend(own_section.map(|(_, name)| (number, name)));
-        } else if ships(section) && !line.starts_with('#') && line.contains('=') {
+        } else if is_shipped(section) && !line.starts_with('#') && line.contains('=') {
             let mut words = line.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_'));
             found.extend(words.next().map(|name| (number, name)));
         }
@@ -71,7 +71,7 @@ fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
     found
 }
 
-fn ships(section: &str) -> bool {
+fn is_shipped(section: &str) -> bool {
     let last = section.rsplit('.').next().unwrap_or_default();
     matches!(last, "dependencies" | "build-dependencies") && !section.starts_with("workspace")
 }
@@ -80,23 +80,23 @@ fn ships(section: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn found(path: &str, text: &str) -> Vec<String> {
+    fn lint(path: &str, text: &str) -> Vec<String> {
         check(&TextFile::new(path, text))
             .into_iter()
-            .map(|violation| format!("{}: {}", violation.line, violation.what))
+            .map(|violation| format!("{}: {}", violation.line, violation.message))
             .collect()
     }
 
     #[test]
-    fn the_core_depends_on_nothing() {
+    fn core_may_have_no_dependencies() {
         let text = "[package]\nname = \"leasehold-core\"\n\n[dependencies]\nserde = \"1\"\n";
 
         assert_eq!(
-            found("crates/leasehold-core/Cargo.toml", text),
+            lint("crates/leasehold-core/Cargo.toml", text),
             ["5: this crate may not depend on `serde`"]
         );
         assert!(
-            found(
+            lint(
                 "crates/leasehold-core/Cargo.toml",
                 "[dev-dependencies]\nproptest.workspace = true\n"
             )
@@ -105,34 +105,34 @@ mod tests {
     }
 
     #[test]
-    fn the_program_knows_the_library_alone() {
+    fn cli_may_not_depend_on_core() {
         let text = "[dependencies]\nleasehold.workspace = true\nleasehold-core.workspace = true\nclap.workspace = true\n";
 
         assert_eq!(
-            found("crates/leasehold-cli/Cargo.toml", text),
+            lint("crates/leasehold-cli/Cargo.toml", text),
             ["3: this crate may not depend on `leasehold-core`"]
         );
     }
 
     #[test]
-    fn the_benchmark_knows_the_library_from_outside() {
+    fn benchmark_may_not_depend_on_wire() {
         let text = "[dependencies]\nleasehold = { path = \"../leasehold\" }\nleasehold-wire.workspace = true\nrslock = \"0.10\"\n";
 
         assert_eq!(
-            found("crates/leasehold-bench/Cargo.toml", text),
+            lint("crates/leasehold-bench/Cargo.toml", text),
             ["3: this crate may not depend on `leasehold-wire`"]
         );
     }
 
     #[test]
-    fn a_dependency_in_a_section_of_its_own_or_of_a_platform_is_seen() {
+    fn table_and_platform_dependencies_are_checked() {
         assert_eq!(
-            found("crates/leasehold-wire/Cargo.toml", "[dependencies.redis]\nversion = \"1\"\n")
+            lint("crates/leasehold-wire/Cargo.toml", "[dependencies.redis]\nversion = \"1\"\n")
                 .len(),
             1
         );
         assert_eq!(
-            found(
+            lint(
                 "crates/leasehold-wire/Cargo.toml",
                 "[target.'cfg(unix)'.dependencies]\nlibc = \"1\"\n"
             )

@@ -18,19 +18,19 @@ use std::path::Path;
 pub struct Violation {
     pub path: String,
     pub line: usize,
-    pub what: String,
+    pub message: String,
     pub fix: String,
 }
 
 impl Violation {
-    fn new(path: &str, line: usize, what: impl Into<String>, fix: impl Into<String>) -> Violation {
-        Violation { path: path.into(), line, what: what.into(), fix: fix.into() }
+    fn new(path: &str, line: usize, text: impl Into<String>, fix: impl Into<String>) -> Violation {
+        Violation { path: path.into(), line, message: text.into(), fix: fix.into() }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}; {}", self.path, self.line, self.what, self.fix)
+        write!(f, "{}:{}: {}; {}", self.path, self.line, self.message, self.fix)
     }
 }
 
@@ -56,11 +56,11 @@ fn check_files(files: &[TextFile]) -> Findings {
         violations.extend(text::check(file));
         violations.extend(scripts::check(file));
         violations.extend(manifests::check(file));
-        match file.ends_with(".rs").then(|| Source::read(file)) {
+        match file.ends_with(".rs").then(|| Source::parse(file)) {
             Some(Ok(source)) => sources.push(source),
             Some(Err(error)) => {
-                let (line, what) = (error.span().start().line, error.to_string());
-                violations.push(Violation::new(&file.path, line, what, "fix the syntax"));
+                let (line, message) = (error.span().start().line, error.to_string());
+                violations.push(Violation::new(&file.path, line, message, "fix the syntax"));
             }
             None => {}
         }
@@ -71,7 +71,7 @@ fn check_files(files: &[TextFile]) -> Findings {
     violations.extend(names::check(&sources));
     violations.sort();
     violations.dedup();
-    Findings { violations, notes: sources.iter().filter_map(code::note).collect() }
+    Findings { violations, notes: sources.iter().filter_map(code::soft_limit_note).collect() }
 }
 
 /// Prints the findings. Returns true if there are no violations.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tree_is_tidy() {
+    fn repository_has_no_violations() {
         let findings = check(&tree::root()).unwrap();
 
         let list: Vec<String> = findings.violations.iter().map(Violation::to_string).collect();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_names_its_line_and_its_fix() {
+    fn violation_names_its_line_and_fix() {
         let file =
             TextFile::new("crates/leasehold/src/x.rs", "//! A module.\nfn a() { b().unwrap(); }\n");
 

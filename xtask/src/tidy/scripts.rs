@@ -10,13 +10,13 @@ const LUA_HEADER: [&[&str]; 4] = [&["keys"], &["argv"], &["returns"], &["complex
 const SQL_HEADER: [&[&str]; 1] = [&["params", "parameters", "arguments"]];
 
 /// These words mark a file as a fragment of a script, whose header needs no headings.
-const FRAGMENT: [&str; 4] = ["fragment", "half", "put in front", "put behind"];
+const FRAGMENT_MARKERS: [&str; 4] = ["fragment", "half", "put in front", "put behind"];
 
 pub fn check(file: &TextFile) -> Vec<Violation> {
-    let header = header(&file.text);
-    let has = |words: &[&str]| words.iter().any(|word| header.to_lowercase().contains(word));
+    let header = parse_header(&file.text);
+    let mentions = |words: &[&str]| words.iter().any(|word| header.to_lowercase().contains(word));
     let headings: &[&[&str]] = match file.path.rsplit('.').next() {
-        Some("lua") if has(&FRAGMENT) => &[],
+        Some("lua") if mentions(&FRAGMENT_MARKERS) => &[],
         Some("lua") => &LUA_HEADER,
         Some("sql")
             if file.text.lines().any(|line| !line.starts_with("--") && line.contains('?')) =>
@@ -26,20 +26,21 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
         Some("sql") => &[],
         _ => return Vec::new(),
     };
-    let mut found = Vec::new();
-    let mut report = |what: &str, fix: &str| found.push(Violation::new(&file.path, 1, what, fix));
+    let mut violations = Vec::new();
+    let mut report =
+        |message: &str, fix: &str| violations.push(Violation::new(&file.path, 1, message, fix));
     if header.trim().is_empty() {
         report("no header", "begin with a one-sentence comment on what it does");
     }
-    for heading in headings.iter().filter(|words| !has(words)) {
-        let what = format!("the header lacks `{}`", heading[0]);
-        report(&what, "add it, with `none` if it does not apply");
+    for heading in headings.iter().filter(|words| !mentions(words)) {
+        let message = format!("the header lacks `{}`", heading[0]);
+        report(&message, "add it, with `none` if it does not apply");
     }
-    found
+    violations
 }
 
 /// Returns the comment at the start of the file, after any `#!` line and empty lines.
-fn header(text: &str) -> String {
+fn parse_header(text: &str) -> String {
     let lines = text.lines().skip_while(|line| line.starts_with("#!") || line.trim().is_empty());
     lines.map_while(|line| line.strip_prefix("--")).collect::<Vec<_>>().join("\n")
 }
@@ -48,44 +49,44 @@ fn header(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const CLEAN: &str = "#!lua\n-- Releases a hold.\n-- KEYS: 1 the record\n-- ARGV: 1 the claim\n-- Returns: 1 or 0\n-- Complexity: O(1)\nreturn 1\n";
+    const VALID: &str = "#!lua\n-- Releases a hold.\n-- KEYS: 1 the record\n-- ARGV: 1 the claim\n-- Returns: 1 or 0\n-- Complexity: O(1)\nreturn 1\n";
 
-    fn found(path: &str, text: &str) -> Vec<String> {
-        check(&TextFile::new(path, text)).into_iter().map(|violation| violation.what).collect()
+    fn lint(path: &str, text: &str) -> Vec<String> {
+        check(&TextFile::new(path, text)).into_iter().map(|violation| violation.message).collect()
     }
 
     #[test]
-    fn a_script_says_what_goes_in_and_what_comes_out() {
-        assert!(found("a.lua", CLEAN).is_empty());
+    fn lua_header_needs_every_heading() {
+        assert!(lint("a.lua", VALID).is_empty());
         for heading in LUA_HEADER {
             let says = |line: &&str| heading.iter().any(|word| line.to_lowercase().contains(word));
-            let without = CLEAN.lines().filter(|line| !says(line)).collect::<Vec<_>>().join("\n");
-            assert_eq!(found("a.lua", &without).len(), 1, "{heading:?}");
+            let without = VALID.lines().filter(|line| !says(line)).collect::<Vec<_>>().join("\n");
+            assert_eq!(lint("a.lua", &without).len(), 1, "{heading:?}");
         }
-        assert_eq!(found("a.lua", "return 1\n").len(), 5);
+        assert_eq!(lint("a.lua", "return 1\n").len(), 5);
     }
 
     #[test]
-    fn a_heading_below_the_header_does_not_count() {
-        assert!(!found("a.lua", &CLEAN.replace("-- ARGV", "local x\n-- ARGV")).is_empty());
+    fn heading_below_header_does_not_count() {
+        assert!(!lint("a.lua", &VALID.replace("-- ARGV", "local x\n-- ARGV")).is_empty());
     }
 
     #[test]
-    fn a_part_of_a_script_says_which_part_it_is() {
+    fn lua_fragment_needs_no_headings() {
         assert!(
-            found("a.lua", "\n-- claim.lua, its second half: the decision.\nlocal x\n").is_empty()
+            lint("a.lua", "\n-- claim.lua, its second half: the decision.\nlocal x\n").is_empty()
         );
-        assert_eq!(found("a.lua", "\n-- The decision.\nlocal x\n").len(), 4);
+        assert_eq!(lint("a.lua", "\n-- The decision.\nlocal x\n").len(), 4);
     }
 
     #[test]
-    fn a_statement_says_its_purpose_and_its_parameters() {
+    fn sql_header_needs_purpose_and_parameters() {
         assert!(
-            found("a.sql", "-- Ends a hold.\n-- Params: ?1 the claim\nDELETE FROM a;\n").is_empty()
+            lint("a.sql", "-- Ends a hold.\n-- Params: ?1 the claim\nDELETE FROM a;\n").is_empty()
         );
-        assert_eq!(found("a.sql", "DELETE FROM a WHERE b = ?1;\n").len(), 2);
-        assert_eq!(found("a.sql", "-- Ends a hold.\nDELETE FROM a WHERE b = ?1;\n").len(), 1);
-        assert!(found("a.sql", "-- Ends all holds.\nDELETE FROM a;\n").is_empty());
-        assert!(found("a.rs", "fn a() {}").is_empty());
+        assert_eq!(lint("a.sql", "DELETE FROM a WHERE b = ?1;\n").len(), 2);
+        assert_eq!(lint("a.sql", "-- Ends a hold.\nDELETE FROM a WHERE b = ?1;\n").len(), 1);
+        assert!(lint("a.sql", "-- Ends all holds.\nDELETE FROM a;\n").is_empty());
+        assert!(lint("a.rs", "fn a() {}").is_empty());
     }
 }

@@ -26,7 +26,7 @@ pub struct Source {
     pub calls: Vec<Located>,
     /// The public async functions that have no `# Cancel safety` section.
     pub undocumented_futures: Vec<Located>,
-    pub asyncs: Vec<usize>,
+    pub async_lines: Vec<usize>,
     /// Each function with its number of parameters. `self` is not counted, and tuple fields are.
     pub functions: Vec<(Located, usize)>,
     in_test: bool,
@@ -38,17 +38,17 @@ impl Source {
     ///
     /// # Errors
     /// Returns the first syntax error.
-    pub fn read(file: &TextFile) -> syn::Result<Source> {
+    pub fn parse(file: &TextFile) -> syn::Result<Source> {
         let (path, lines) = (file.path.clone(), file.text.lines().count());
         let mut source = Source { in_test: is_test_file(&path), path, lines, ..Source::default() };
         source.visit_file(&syn::parse_file(&file.text)?);
         Ok(source)
     }
 
-    fn import(&mut self, prefix: &str, tree: &UseTree) {
+    fn add_use(&mut self, prefix: &str, tree: &UseTree) {
         let (name, last) = match tree {
-            UseTree::Path(it) => return self.import(&format!("{prefix}{}::", it.ident), &it.tree),
-            UseTree::Group(it) => return it.items.iter().for_each(|it| self.import(prefix, it)),
+            UseTree::Path(it) => return self.add_use(&format!("{prefix}{}::", it.ident), &it.tree),
+            UseTree::Group(it) => return it.items.iter().for_each(|it| self.add_use(prefix, it)),
             UseTree::Name(it) => (None, it.ident.to_string()),
             UseTree::Rename(it) => (Some(it.rename.to_string()), it.ident.to_string()),
             UseTree::Glob(_) => (None, "*".to_owned()),
@@ -56,14 +56,14 @@ impl Source {
         let path = format!("{prefix}{last}").trim_end_matches("::self").to_owned();
         let name = name.unwrap_or_else(|| path.rsplit("::").next().unwrap_or_default().to_owned());
         self.imports.push((name, path.clone()));
-        self.paths.push((line(tree), path));
+        self.paths.push((line_of(tree), path));
     }
 
-    fn function(&mut self, attributes: &[Attribute], vis: &syn::Visibility, sig: &syn::Signature) {
+    fn check_fn(&mut self, attributes: &[Attribute], vis: &syn::Visibility, sig: &syn::Signature) {
         let is_public = matches!(vis, syn::Visibility::Public(_));
-        let is_documented = attributes.iter().any(|it| has_text(it, "# Cancel safety"));
+        let is_documented = attributes.iter().any(|it| doc_contains(it, "# Cancel safety"));
         if is_public && sig.asyncness.is_some() && !is_documented && !self.in_test {
-            self.undocumented_futures.push((line(&sig.ident), sig.ident.to_string()));
+            self.undocumented_futures.push((line_of(&sig.ident), sig.ident.to_string()));
         }
     }
 }
@@ -84,10 +84,10 @@ impl Visit<'_> for Source {
         let was_in_test = self.in_test;
         if !was_in_test && attributes.iter().any(is_cfg_test) {
             self.in_test = true;
-            self.lines -= item.span().end().line + 1 - line(item);
+            self.lines -= item.span().end().line + 1 - line_of(item);
         }
         let name = name.filter(|_| self.depth == 0 && !self.in_test);
-        self.types.extend(name.map(|name| (line(name), name.to_string())));
+        self.types.extend(name.map(|name| (line_of(name), name.to_string())));
         self.depth += 1;
         visit::visit_item(self, item);
         self.depth -= 1;
@@ -96,27 +96,27 @@ impl Visit<'_> for Source {
 
     fn visit_item_use(&mut self, item: &syn::ItemUse) {
         if !self.in_test {
-            self.import("", &item.tree);
+            self.add_use("", &item.tree);
         }
     }
 
     fn visit_item_fn(&mut self, function: &syn::ItemFn) {
-        self.function(&function.attrs, &function.vis, &function.sig);
+        self.check_fn(&function.attrs, &function.vis, &function.sig);
         visit::visit_item_fn(self, function);
     }
 
     fn visit_impl_item_fn(&mut self, function: &syn::ImplItemFn) {
         let was_in_test = self.in_test;
         self.in_test |= function.attrs.iter().any(is_cfg_test);
-        self.function(&function.attrs, &function.vis, &function.sig);
+        self.check_fn(&function.attrs, &function.vis, &function.sig);
         visit::visit_impl_item_fn(self, function);
         self.in_test = was_in_test;
     }
 
     fn visit_signature(&mut self, sig: &syn::Signature) {
         let count = |input: &FnArg| if let FnArg::Typed(it) = input { fields(&it.ty) } else { 0 };
-        let name = (line(&sig.ident), sig.ident.to_string());
-        self.asyncs.extend(sig.asyncness.as_ref().filter(|_| !self.in_test).map(|_| name.0));
+        let name = (line_of(&sig.ident), sig.ident.to_string());
+        self.async_lines.extend(sig.asyncness.as_ref().filter(|_| !self.in_test).map(|_| name.0));
         self.functions.push((name, sig.inputs.iter().map(count).sum()));
         visit::visit_signature(self, sig);
     }
@@ -124,10 +124,10 @@ impl Visit<'_> for Source {
     fn visit_expr(&mut self, expr: &Expr) {
         match expr {
             _ if self.in_test => {}
-            Expr::Async(it) => self.asyncs.push(line(&it.async_token)),
-            Expr::MethodCall(it) => self.calls.push((line(&it.method), it.method.to_string())),
+            Expr::Async(it) => self.async_lines.push(line_of(&it.async_token)),
+            Expr::MethodCall(it) => self.calls.push((line_of(&it.method), it.method.to_string())),
             Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. }) => {
-                self.strings.push((line(text), text.value()));
+                self.strings.push((line_of(text), text.value()));
             }
             _ => {}
         }
@@ -137,7 +137,7 @@ impl Visit<'_> for Source {
     fn visit_path(&mut self, path: &syn::Path) {
         if path.segments.len() > 1 && !self.in_test {
             let names: Vec<String> = path.segments.iter().map(|it| it.ident.to_string()).collect();
-            self.paths.push((line(&path.segments[0].ident), names.join("::")));
+            self.paths.push((line_of(&path.segments[0].ident), names.join("::")));
         }
         visit::visit_path(self, path);
     }
@@ -160,7 +160,7 @@ pub fn is_test_file(path: &str) -> bool {
     path.split('/').any(|part| names.contains(&part) || part == "leasehold-testkit")
 }
 
-fn line(node: &impl Spanned) -> usize {
+fn line_of(node: &impl Spanned) -> usize {
     node.span().start().line
 }
 
@@ -170,7 +170,7 @@ fn is_cfg_test(attribute: &Attribute) -> bool {
     attribute.path().is_ident("cfg") && condition.is_ok_and(is_test)
 }
 
-fn has_text(attribute: &Attribute, text: &str) -> bool {
+fn doc_contains(attribute: &Attribute, text: &str) -> bool {
     let value = attribute.meta.require_name_value().map(|it| &it.value);
     matches!(value, Ok(Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(it), .. })) if it.value().contains(text))
 }

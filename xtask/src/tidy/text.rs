@@ -4,10 +4,10 @@ use super::Violation;
 use crate::tree::TextFile;
 
 /// Markers of unfinished work. They are split so that this file does not report itself.
-const UNFINISHED: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX")];
+const WIP_MARKERS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX")];
 
 /// Paths and registries that are only valid on the machine where they were written.
-const MACHINE_TEXTS: [&str; 8] = [
+const MACHINE_SPECIFIC: [&str; 8] = [
     concat!("/wo", "rk/"),
     concat!("/ro", "ot/"),
     concat!("/home", "/user"),
@@ -19,21 +19,21 @@ const MACHINE_TEXTS: [&str; 8] = [
 ];
 
 pub fn check(file: &TextFile) -> Vec<Violation> {
-    let mut found = Vec::new();
-    let mut report = |line: usize, what: &str, fix: &str| {
-        found.push(Violation::new(&file.path, line, what, fix));
+    let mut violations = Vec::new();
+    let mut report = |line: usize, message: &str, fix: &str| {
+        violations.push(Violation::new(&file.path, line, message, fix));
     };
     let is_code =
         [".rs", ".lua", ".sql", ".toml", ".sh", ".ci/run"].iter().any(|it| file.ends_with(it));
     for (number, line) in (1..).zip(file.text.lines()).filter(|_| !file.ends_with("Cargo.lock")) {
-        for text in MACHINE_TEXTS.iter().filter(|text| line.contains(*text)) {
+        for text in MACHINE_SPECIFIC.iter().filter(|text| line.contains(*text)) {
             report(number, &format!("`{text}` is specific to one machine"), "remove it");
         }
         if line.starts_with("<<<<<<< ") || line.starts_with(">>>>>>> ") {
             report(number, "a conflict marker", "finish the merge");
         }
         let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
-        if let Some(word) = words.find(|word| is_code && UNFINISHED.contains(word)) {
+        if let Some(word) = words.find(|word| is_code && WIP_MARKERS.contains(word)) {
             report(number, &format!("`{word}`"), "do it, or list it in the roadmap");
         }
     }
@@ -49,7 +49,7 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
             report(1, &format!("no `{attribute}`"), "put it back");
         }
     }
-    found
+    violations
 }
 
 /// Reports each `foo.rs` under `src/` that has a sibling directory `foo/`.
@@ -71,15 +71,15 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_are_caught() {
-        for text in MACHINE_TEXTS.iter().chain(&UNFINISHED).chain(&["<<<<<<< HEAD"]) {
+    fn markers_and_machine_paths_are_reported() {
+        for text in MACHINE_SPECIFIC.iter().chain(&WIP_MARKERS).chain(&["<<<<<<< HEAD"]) {
             assert_eq!(count("a.lua", text), 1, "{text}");
         }
         assert_eq!(count("a.lua", "-- a mastodont\n=======\n"), 0);
     }
 
     #[test]
-    fn a_rust_file_begins_with_a_sentence() {
+    fn rust_file_must_start_with_doc_sentence() {
         for text in ["use std::fmt;\n", "//! no stop\n", "", "//!\n//! Late.\n", "// Plain.\n"] {
             assert_eq!(count("a.rs", text), 1, "{text:?}");
         }
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_with_a_folder_is_its_mod_rs() {
+    fn module_with_directory_must_be_mod_rs() {
         let files = ["x/src/a.rs", "x/src/a/b.rs", "x/src/ab.rs"].map(|it| TextFile::new(it, ""));
 
         assert_eq!(

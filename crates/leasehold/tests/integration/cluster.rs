@@ -22,7 +22,7 @@ async fn locks_on_every_shard_are_handed_on_and_listed() {
     let one = Client::connect(&cluster.url()).await.unwrap();
     let other = Client::connect(&cluster.url()).await.unwrap();
     for shard in 0..SHARDS {
-        let name = cluster.name_on(shard, 1);
+        let name = cluster.name_on_shard(shard, 1);
         let held = acquire(&one, &name).await;
         let waits = other.mutex(&*name).unwrap().ttl(TTL);
         let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
@@ -109,13 +109,13 @@ async fn while_a_slot_moves_its_holds_are_renewed_and_new_locks_wait() {
     let (moving, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
     let to = (from + 1) % SHARDS;
     let held = client.mutex("{x}held").unwrap().ttl(ttl).acquire().await.unwrap();
-    cluster.begin_to_move(moving, from, to);
+    cluster.start_migration(moving, from, to);
     let lock = client.mutex("{x}free").unwrap().ttl(ttl);
     let waits = tokio::spawn(async move { lock.acquire().await.unwrap() });
     tokio::time::sleep(ttl * 2).await;
     assert!(!held.remaining().is_zero() && !waits.is_finished());
     // This fails if a key was created on the new node while it still exists on the old one.
-    cluster.move_keys(moving, from, to);
+    cluster.finish_migration(moving, from, to);
     assert!(waits.await.unwrap().token() > held.token());
     held.release().await.unwrap();
 }
@@ -162,7 +162,7 @@ async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as
         all.iter().filter(|seen| !unreachable(seen)).count()
             >= held.iter().filter(|guard| !is_dead(guard)).count()
     );
-    let name = cluster.name_on(dead, 1);
+    let name = cluster.name_on_shard(dead, 1);
     let error =
         client.mutex(name).unwrap().acquire_timeout(Duration::from_secs(1)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
@@ -173,7 +173,7 @@ async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
     let mut cluster = RedisCluster::start(1);
     let one = Client::connect(&cluster.url()).await.unwrap();
     let other = Client::connect(&cluster.url()).await.unwrap();
-    let name = cluster.name_on(0, 1);
+    let name = cluster.name_on_shard(0, 1);
     let held = acquire(&one, &name).await;
     let waits = other.mutex(&*name).unwrap().ttl(TTL);
     let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
@@ -203,7 +203,7 @@ async fn each_slot_has_its_own_tokens() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
     // Simulate a shard whose clock was a day ahead.
-    let ahead = cluster.name_on(0, 1);
+    let ahead = cluster.name_on_shard(0, 1);
     let first = acquire(&client, &ahead).await;
     let token = first.token().counter();
     first.release().await.unwrap();
@@ -212,7 +212,8 @@ async fn each_slot_has_its_own_tokens() {
     let client = Client::connect(&cluster.url()).await.unwrap();
     assert!(acquire(&client, &ahead).await.token().counter() > token + 86_400_000_000);
     assert!(
-        acquire(&client, &cluster.name_on(1, 1)).await.token().counter() < token + 86_400_000_000
+        acquire(&client, &cluster.name_on_shard(1, 1)).await.token().counter()
+            < token + 86_400_000_000
     );
 }
 
@@ -231,7 +232,7 @@ async fn what_is_wrong_with_a_cluster_or_its_url_is_said_with_the_remedy() {
     let (kind, text) = refused(format!("{}/3", cluster.url())).await;
     assert!(kind == ErrorKind::Config && text.contains("no databases"), "{text}");
     let client = Client::connect(&cluster.url()).await.unwrap();
-    let name = cluster.name_on(1, 1);
+    let name = cluster.name_on_shard(1, 1);
     let missing = slot(&format!("leasehold:{name}")).to_string();
     for node in &cluster.nodes {
         node.query::<()>(&["CLUSTER", "DELSLOTS", &missing]);
@@ -333,7 +334,7 @@ fn disconnect_clients(node: &RedisServer) {
 async fn tokens_rise_though_a_promoted_replica_takes_no_writes_at_first() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    let (node, name) = (&cluster.nodes[0], cluster.name_on(0, 1));
+    let (node, name) = (&cluster.nodes[0], cluster.name_on_shard(0, 1));
     let first = acquire(&client, &name).await;
     let token = first.token().counter();
     first.release().await.unwrap();
@@ -359,10 +360,10 @@ async fn nodes_that_prefer_host_names_and_have_none_are_found() {
     }
     let client = Client::connect(&cluster.url()).await.unwrap();
     for shard in 0..SHARDS {
-        acquire(&client, &cluster.name_on(shard, 1)).await.release().await.unwrap();
+        acquire(&client, &cluster.name_on_shard(shard, 1)).await.release().await.unwrap();
     }
 
-    let name = cluster.name_on(0, 1);
+    let name = cluster.name_on_shard(0, 1);
     cluster.move_slot(slot(&format!("leasehold:{name}")), 0, 1);
 
     acquire(&client, &name).await.release().await.unwrap();
@@ -410,13 +411,13 @@ async fn durable_locks_do_not_suffer_from_one_whose_slot_moves() {
         lock.durable(Durability::Replicas(1))
     };
     let _held = durable("{x}held".to_owned()).acquire().await.unwrap();
-    cluster.begin_to_move(moving, from, (from + 1) % SHARDS);
+    cluster.start_migration(moving, from, (from + 1) % SHARDS);
     let port = cluster.nodes[(from + 1) % SHARDS].port().to_string();
     let key = "leasehold:{x}held";
     cluster.nodes[from].query::<String>(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
     let until = Instant::now() + Duration::from_secs(2);
     for at in 0.. {
-        let name = cluster.name_on(from, at);
+        let name = cluster.name_on_shard(from, at);
         if slot(&format!("leasehold:{name}")) == moving {
             continue;
         }

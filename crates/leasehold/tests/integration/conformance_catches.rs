@@ -22,13 +22,13 @@ macro_rules! caught {
 }
 
 caught! {
-    everybody_is_granted: GrantsEverybody by [
+    everybody_is_granted: GrantsEveryClaim by [
         "exclusion::a_held_resource_is_busy_to_those_who_do_not_wait",
         "exclusion::claims_of_one_client_exclude_each_other",
         "exclusion::never_two_hold_at_once_under_contention",
         DIFFERENTIAL,
     ],
-    a_busy_claim_takes_a_place: BusyTakesAPlace by ["exclusion::a_held_resource_is_busy_to_those_who_do_not_wait", DIFFERENTIAL],
+    a_busy_claim_takes_a_place: BusyClaimIsQueued by ["exclusion::a_held_resource_is_busy_to_those_who_do_not_wait", DIFFERENTIAL],
     a_release_by_anybody_frees: ReleasesWithoutOwnerCheck by [
         "idempotence::a_strangers_release_takes_nothing",
         "idempotence::a_second_release_changes_nothing",
@@ -54,7 +54,7 @@ caught! {
         "tokens::tokens_rise_across_clients_and_resources",
         DIFFERENTIAL,
     ],
-    an_answer_is_bound_like_a_push: AnswersTheRestOfThePlace by ["exclusion::a_free_resource_is_granted", DIFFERENTIAL],
+    an_answer_is_bound_like_a_push: GrantEndsWithQueueEntry by ["exclusion::a_free_resource_is_granted", DIFFERENTIAL],
     a_lease_ends_early: ExpiresEarly by ["leases::an_expired_hold_goes_to_the_waiter"],
     a_lease_never_ends: NeverExpires by [
         "leases::an_expired_hold_goes_to_the_waiter",
@@ -62,13 +62,13 @@ caught! {
         "tokens::tokens_rise_after_an_expiry",
         "revocation::a_revoked_hold_ends_with_its_old_lease",
     ],
-    a_place_never_ends: PlacesNeverEnd by ["hand_off::a_dead_waiter_is_passed_over"],
+    a_place_never_ends: WaitersNeverExpire by ["hand_off::a_dead_waiter_is_passed_over"],
     the_margin_is_ignored: MarginIsIgnored by [
         "hand_off::a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank",
         "hand_off::a_waiter_that_was_passed_over_is_granted_by_its_next_ask",
     ],
-    a_hand_off_lasts_longer_than_its_place: HandOffLastsTheFullTtl by ["hand_off::a_hand_off_ends_with_the_place"],
-    a_beat_loses_its_place: BeatLosesItsPlace by [
+    a_hand_off_lasts_longer_than_its_place: HandOffLastsFullTtl by ["hand_off::a_hand_off_ends_with_the_place"],
+    a_beat_loses_its_place: HeartbeatLosesPosition by [
         "hand_off::waiters_are_served_in_order_of_arrival",
         "idempotence::a_waiters_repeat_keeps_its_place",
         DIFFERENTIAL,
@@ -79,8 +79,8 @@ caught! {
         "revocation::a_revoked_waiter_is_withdrawn",
         DIFFERENTIAL,
     ],
-    a_push_names_the_first_ask: PushNamesTheFirstAsk by ["hand_off::a_release_grants_the_waiter_and_names_its_last_ask"],
-    a_push_counts_from_its_receipt: PushCountsFromItsReceipt by [
+    a_push_names_the_first_ask: PushNamesFirstRequest by ["hand_off::a_release_grants_the_waiter_and_names_its_last_ask"],
+    a_push_counts_from_its_receipt: PushCountsFromReceipt by [
         "hand_off::a_release_grants_the_waiter_and_names_its_last_ask",
         DIFFERENTIAL,
     ],
@@ -96,18 +96,18 @@ caught! {
         "cooldowns::a_lock_delay_ends_by_itself",
         "cooldowns::a_hand_off_carries_the_waiters_lock_delay",
     ],
-    a_late_release_keeps_others_out: LateReleaseKeepsOthersOut by ["cooldowns::a_late_release_keeps_nobody_out"],
+    a_late_release_keeps_others_out: LateReleaseStartsCooldown by ["cooldowns::a_late_release_keeps_nobody_out"],
     a_released_claim_is_granted_again: ReleasedClaimIsGrantedAgain by [
         "cooldowns::a_release_that_keeps_others_out_is_final_for_its_owner",
         "revocation::a_revoked_hold_ends_with_its_release",
         DIFFERENTIAL,
     ],
-    a_revocation_is_at_once: RevokeIsAtOnce by [
+    a_revocation_is_at_once: RevokeIsImmediate by [
         "revocation::a_revoked_hold_ends_with_its_release",
         "revocation::a_revoked_hold_ends_with_its_old_lease",
         DIFFERENTIAL,
     ],
-    a_revocation_is_not_told: RevokeIsNotTold by ["revocation::a_revoked_hold_ends_with_its_release", DIFFERENTIAL],
+    a_revocation_is_not_told: RevokeIsSilent by ["revocation::a_revoked_hold_ends_with_its_release", DIFFERENTIAL],
     a_revocation_at_once_waits: RevokeNowWaits by ["revocation::revoking_now_lets_the_next_in_at_once", DIFFERENTIAL],
     a_late_release_hides_who_holds: SecondReleaseIsAbsent by [
         "idempotence::a_second_release_changes_nothing",
@@ -124,16 +124,16 @@ caught! {
     the_list_is_empty: ListIsEmpty by ["inspection::the_list_shows_what_is_in_use_sorted_by_name", "inspection::the_list_shows_waiters"],
     the_list_is_unsorted: ListIsUnsorted by ["inspection::the_list_shows_what_is_in_use_sorted_by_name"],
     a_detached_hold_is_not_marked: DetachIsForgotten by ["inspection::a_detached_hold_outlives_its_client"],
-    a_goodbye_ends_holds: GoodbyeReleases by [
+    a_goodbye_ends_holds: CloseReleasesHolds by [
         "inspection::a_goodbye_touches_no_hold",
         "inspection::a_detached_hold_outlives_its_client",
     ],
     names_fold_case: NamesFoldCase by ["names::strange_names_are_resources_of_their_own"],
     names_are_trimmed: NamesAreTrimmed by ["names::strange_names_are_resources_of_their_own"],
-    long_names_are_cut: NamesAreCut by ["names::the_longest_names_are_told_apart"],
-    the_same_tokens_are_set_aside_twice: SetsTheSameTokensAside by ["tokens::tokens_set_aside_are_between_the_grants_around_them"],
-    a_renewal_says_that_nobody_waits: NeverSaysThatOthersWait by ["hand_off::a_renewal_says_whether_others_wait", DIFFERENTIAL],
-    only_one_holds: OnlyOneHolds by ["permits::as_many_hold_as_fit", "permits::claims_follow_the_number_in_use"],
+    long_names_are_cut: NamesAreTruncated by ["names::the_longest_names_are_told_apart"],
+    the_same_tokens_are_set_aside_twice: ReservesSameTokensTwice by ["tokens::tokens_set_aside_are_between_the_grants_around_them"],
+    a_renewal_says_that_nobody_waits: RenewalHidesWaiters by ["hand_off::a_renewal_says_whether_others_wait", DIFFERENTIAL],
+    only_one_holds: AllowsOnlyOneHolder by ["permits::as_many_hold_as_fit", "permits::claims_follow_the_number_in_use"],
     a_renewal_keeps_one_permit: RenewalKeepsOnePermit by [
         "permits::detached_permits_outlive_their_client",
         "readers::a_mutex_among_readers_is_the_writer",

@@ -1,6 +1,6 @@
 //! A password that is rotated while one client holds a lock and another waits for it.
 
-use crate::support::scenes::until;
+use crate::support::scenarios::until;
 use leasehold::{Client, Credentials, ErrorKind, Released};
 use leasehold_testkit::proxy::Proxy;
 use std::sync::{Arc, Mutex};

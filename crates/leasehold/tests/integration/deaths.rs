@@ -235,7 +235,7 @@ fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind_on_sqlite() {
     });
     let rows = |table: &str| {
         let sql = format!("SELECT count(*) FROM {table}");
-        database.raw().query_row(&sql, [], |row| row.get::<_, u32>(0)).unwrap()
+        database.raw_connection().query_row(&sql, [], |row| row.get::<_, u32>(0)).unwrap()
     };
     assert_eq!((rows("holder"), rows("waiter")), (0, 0));
 }

@@ -1,7 +1,7 @@
 //! etcd with wrong passwords, broken connections, lost leaders and expiring leases.
 #![cfg(feature = "etcd")]
 
-use crate::support::scenes::{self, TTL, acquire, refused};
+use crate::support::scenarios::{self, TTL, acquire, open_error};
 use leasehold::{Client, Detached, ErrorKind, GuardState};
 use leasehold_testkit::clock;
 use leasehold_testkit::etcd::EtcdServer;
@@ -34,14 +34,14 @@ async fn a_refused_client_is_told_what_to_change() {
 
     let told =
         |what: &str| (ErrorKind::Permission, format!("etcd: 127.0.0.1:{} {what}", server.port()));
-    let wrong = refused(&as_user(&server, "app:wrong")).await;
+    let wrong = open_error(&as_user(&server, "app:wrong")).await;
     assert_eq!(wrong, told("refuses this user or password"));
-    let none = refused(&server.url()).await;
+    let none = open_error(&server.url()).await;
     assert_eq!(none, told("asks for a user, and the URL has none"));
     let client = Client::connect(&as_user(&server, "app:right")).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     let (kind, message) =
-        refused(&format!("{}?prefix=other/", as_user(&server, "app:right"))).await;
+        open_error(&format!("{}?prefix=other/", as_user(&server, "app:right"))).await;
     assert!(
         kind == ErrorKind::Permission && message.contains("permission to read and write the keys"),
         "{message}"
@@ -50,7 +50,7 @@ async fn a_refused_client_is_told_what_to_change() {
 
 #[tokio::test]
 async fn a_port_without_etcd_is_named_without_the_names_of_types() {
-    let nobody = refused("etcd://127.0.0.1:1").await;
+    let nobody = open_error("etcd://127.0.0.1:1").await;
     let told = "etcd: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
     // What Redis replies to the first bytes of an etcd client.
@@ -61,7 +61,7 @@ async fn a_port_without_etcd_is_named_without_the_names_of_types() {
             let _ = client.unwrap().write_all(b"-ERR unknown command 'PRI'\r\n");
         }
     });
-    let (kind, message) = refused(&format!("etcd://{place}")).await;
+    let (kind, message) = open_error(&format!("etcd://{place}")).await;
     assert_eq!(kind, ErrorKind::Unavailable);
     assert!(message.contains(&place) && !message.contains(['{', '(']), "{message}");
 }
@@ -85,7 +85,7 @@ async fn options_that_would_leave_a_password_unprotected_are_refused() {
     for (options, reason) in
         [("tls=preferred", "tls is on or off"), ("ca=/nowhere", "ca needs TLS: write etcd+tls://")]
     {
-        let (kind, message) = refused(&format!("etcd://u:hunter2@127.0.0.1:1?{options}")).await;
+        let (kind, message) = open_error(&format!("etcd://u:hunter2@127.0.0.1:1?{options}")).await;
         assert!(
             kind == ErrorKind::Config && message.contains(reason) && !message.contains("hunter2"),
             "{message}"
@@ -145,7 +145,7 @@ async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_o
     let begun = Instant::now();
     lock.acquire().await.unwrap().release().await.unwrap();
     // A client that reads the record for the first time still gets the remaining time.
-    scenes::until("the time left does not shrink", async || {
+    scenarios::until("the time left does not shrink", async || {
         let seen = connect(&server).await.inspect("nightly").await.unwrap();
         seen.holders[0].lease_left.unwrap() < min_hold / 2
     })
@@ -162,7 +162,7 @@ async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_o
 #[tokio::test]
 async fn a_dead_reader_expires_while_short_lived_clients_write() {
     let server = EtcdServer::start();
-    scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
+    scenarios::expire_dead_reader(&server.url()).await;
 }
 
 #[tokio::test]
@@ -209,7 +209,7 @@ async fn a_full_server_says_so_and_still_releases() {
 async fn a_record_of_a_newer_version_is_left_alone() {
     let (server, key) = (EtcdServer::start(), "leasehold/r/a\n");
     let read = || server.ctl(&["get", "--print-value-only", key]).join("\n");
-    scenes::meet_a_newer_record(&server.url(), |text| drop(server.ctl(&["put", key, text])), read)
+    scenarios::keep_newer_record(&server.url(), |text| drop(server.ctl(&["put", key, text])), read)
         .await;
 }
 
@@ -217,21 +217,23 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || proxy.reset_connections());
+    scenarios::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || {
+        proxy.reset_connections()
+    });
 }
 
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_holder(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy);
+    scenarios::isolate_holder(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_renewal(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy)
+    scenarios::lose_reply(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy)
         .await;
 }
 
@@ -239,13 +241,13 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     let mut server = EtcdServer::start();
     // A restart takes a second or two.
-    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+    scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = EtcdServer::start();
-    scenes::freeze(&server.url(), |signal| server.signal(signal)).await;
+    scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }
 
 #[tokio::test]
@@ -268,9 +270,9 @@ fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
         server.ctl(&["endpoint", "status"])[0].split(", ").nth(4) == Some("true")
     };
     let leader = || servers.iter().position(leads).unwrap();
-    scenes::take_turns(
+    scenarios::take_turns(
         &url,
-        scenes::freeze_the_leader(leader, |server, signal| servers[server].signal(signal)),
+        scenarios::freeze_leader(leader, |server, signal| servers[server].signal(signal)),
     );
 }
 

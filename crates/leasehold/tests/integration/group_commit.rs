@@ -1,7 +1,7 @@
 //! Many locks of one client share a commit on PostgreSQL and MySQL, without affecting each other.
 
 use crate::support::databases::Database;
-use crate::support::scenes::{nothing_is_left, until};
+use crate::support::scenarios::{assert_no_locks, until};
 use futures_util::future::join_all;
 use leasehold::{Client, Guard, GuardState, Lock, Token};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,7 +53,7 @@ async fn concurrent_requests_share_commits(database: &Database) {
     let client = Client::connect(&url).await.unwrap();
     let locks = mutexes(&client, "o'?;\\ é {names}", 300);
     proxy.set_delay(Duration::from_millis(50));
-    let before = database.commits();
+    let before = database.commit_count();
 
     // The first round inserts the rows, and the second updates them.
     let mut tokens = BTreeSet::new();
@@ -64,7 +64,7 @@ async fn concurrent_requests_share_commits(database: &Database) {
         release_all(guards).await;
     }
 
-    let commits = database.commits() - before;
+    let commits = database.commit_count() - before;
     assert!(commits <= 120, "{commits} commits for 1,200 requests");
     assert_eq!(tokens.len(), 600, "no two grants have the same token");
     assert_eq!(client.list().await.unwrap(), []);
@@ -120,7 +120,7 @@ async fn overlapping_batches_exclude_each_other(database: &Database) {
 
     tasks.join_all().await;
 
-    nothing_is_left(&database.url()).await;
+    assert_no_locks(&database.url()).await;
 }
 
 /// Waiting for the blocked rows in sequence would outlast the TTL of the healthy locks.
@@ -134,7 +134,7 @@ async fn blocked_rows_delay_no_other_renewal(database: &Database) {
     let blocked = acquire_all(&with_ttl("blocked", 6)).await;
     let first_deadline = healthy.iter().map(Guard::deadline).max().unwrap();
 
-    let transaction = database.block(&blocked).await;
+    let transaction = database.lock_rows(&blocked).await;
     let in_gap = client.mutex("gap:").unwrap();
     let in_gap = tokio::spawn(async move { in_gap.acquire().await });
 
@@ -176,7 +176,7 @@ async fn an_insert_into_a_locked_gap_on_mysql_locks_no_other_row() {
     let holder = Client::connect(&database.url()).await.unwrap();
     let _guards = acquire_all(&mutexes(&holder, "a", 10)).await;
     let rival = Client::connect(&database.url()).await.unwrap();
-    let _transaction = database.block(&[]).await;
+    let _transaction = database.lock_rows(&[]).await;
 
     let locks = [mutexes(&rival, "a", 10), mutexes(&rival, "gap", 10)].concat();
     let claims = tokio::spawn(async move { join_all(locks.iter().map(Lock::try_acquire)).await });
@@ -193,7 +193,7 @@ async fn a_wait_for_a_row_ends_behind_a_pooler() {
     let database = Database::pooled();
     let holder = Client::connect(&database.url()).await.unwrap();
     let guards = acquire_all(&mutexes(&holder, "a", 1)).await;
-    let _transaction = database.block(&guards).await;
+    let _transaction = database.lock_rows(&guards).await;
     let rival = Client::connect(&database.url()).await.unwrap();
 
     let claim = mutexes(&rival, "a", 1)[0].try_acquire().await;

@@ -161,7 +161,7 @@ async fn readers_share_and_wait_behind_a_writer(one: &Client, two: &Client) {
     let readers = [read().acquire().await.unwrap(), there.read().ttl(TTL).acquire().await.unwrap()];
     let write = there.write().ttl(TTL);
     let writing = tokio::spawn(async move { write.acquire().await.unwrap() });
-    crate::support::scenes::until("no writer waits", async || {
+    crate::support::scenarios::until("no writer waits", async || {
         !one.inspect("l").await.unwrap().waiters.is_empty()
     })
     .await;

@@ -1,7 +1,7 @@
 //! Kubernetes with missing permissions, Leases of other programs, and failing API servers.
 #![cfg(feature = "kubernetes")]
 
-use crate::support::scenes::{self, TTL, acquire, refused};
+use crate::support::scenarios::{self, TTL, acquire, open_error};
 use leasehold::{Client, ErrorKind, GuardState, Observed, Observer, What};
 use leasehold_testkit::kubernetes::{KubeServer, Namespace};
 use leasehold_testkit::proxy::Proxy;
@@ -22,12 +22,12 @@ fn spec(space: &Namespace, name: &str) -> serde_json::Value {
 #[tokio::test]
 async fn a_refused_client_is_told_what_to_change() {
     let space = Namespace::create();
-    let missing = refused(&space.url().replace(&format!("//{}", space.name), "//nowhere")).await;
+    let missing = open_error(&space.url().replace(&format!("//{}", space.name), "//nowhere")).await;
     let told = "kubernetes: there is no namespace \"nowhere\" in this cluster";
     assert_eq!(missing, (ErrorKind::Config, told.to_owned()));
-    let (kind, message) = refused(&space.url_as("stranger")).await;
+    let (kind, message) = open_error(&space.url_as("stranger")).await;
     assert!(kind == ErrorKind::Permission && message.contains("refuses the token"), "{message}");
-    let (kind, message) = refused(&space.url_as("app")).await;
+    let (kind, message) = open_error(&space.url_as("app")).await;
     assert!(kind == ErrorKind::Permission && message.contains("it needs the verbs"), "{message}");
 }
 
@@ -47,11 +47,11 @@ async fn the_manifest_gives_the_rights_that_are_needed() {
     let space = Namespace::create();
     space.server.apply(&space.name, include_str!("../../../../docs/stores/kubernetes.yml"));
     let url = space.url_as(&space.server.token_of(&space.name, "leasehold"));
-    scenes::until("access is still denied", async || Client::connect(&url).await.is_ok()).await;
+    scenarios::until("access is still denied", async || Client::connect(&url).await.is_ok()).await;
     let (one, two) = (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
     let guard = acquire(&one, "a").await;
     let waiting = tokio::spawn(async move { acquire(&two, "a").await.release().await });
-    scenes::until("no waiter", async || one.list().await.unwrap()[0].waiters.len() == 1).await;
+    scenarios::until("no waiter", async || one.list().await.unwrap()[0].waiters.len() == 1).await;
     guard.release().await.unwrap();
     waiting.await.unwrap().unwrap();
     assert!(space.leases("GET", "", "").contains("\"items\": []"));
@@ -93,7 +93,7 @@ async fn the_lease_of_another_election_is_respected_and_taken_over_when_it_ends(
     assert_ne!(spec(&space, "controller")["holderIdentity"], "pod-7_uuid");
     // The other program only considers the holder and the time.
     space.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":"pod-8_uuid"}}"#);
-    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     space.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":null}}"#);
     lock.acquire().await.unwrap().release().await.unwrap();
     assert_eq!(spec(&space, "controller")["holderIdentity"], serde_json::Value::Null);
@@ -146,7 +146,7 @@ async fn a_waiter_asks_rarely_while_another_election_holds_and_is_told_of_its_en
     let client = builder.connect(&space.url()).await.unwrap();
     let lock = client.mutex("controller").unwrap().ttl(Duration::from_secs(600));
     let waiting = tokio::spawn(async move { lock.acquire().await.unwrap() });
-    scenes::until("no request", async || refusals.0.load(Ordering::Relaxed) > 0).await;
+    scenarios::until("no request", async || refusals.0.load(Ordering::Relaxed) > 0).await;
 
     tokio::time::sleep(Duration::from_secs(2)).await;
 
@@ -154,7 +154,7 @@ async fn a_waiter_asks_rarely_while_another_election_holds_and_is_told_of_its_en
     assert!(refusals < 5, "{refusals} requests in two seconds");
     assert!(!waiting.is_finished());
     space.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":null}}"#);
-    scenes::until("no grant", async || waiting.is_finished()).await;
+    scenarios::until("no grant", async || waiting.is_finished()).await;
     waiting.await.unwrap().release().await.unwrap();
 }
 
@@ -189,7 +189,7 @@ async fn fastest_hand_off(one: &Client, two: &Client, ttl: Duration) -> Duration
         let guard = one.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
         let lock = two.mutex("a").unwrap().ttl(ttl);
         let waiting = tokio::spawn(async move { (lock.acquire().await.unwrap(), Instant::now()) });
-        scenes::until("no waiter", async || one.inspect("a").await.unwrap().waiters.len() == 1)
+        scenarios::until("no waiter", async || one.inspect("a").await.unwrap().waiters.len() == 1)
             .await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         let begun = Instant::now();
@@ -222,7 +222,7 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
 #[tokio::test]
 async fn a_dead_reader_expires_while_short_lived_clients_write() {
     let space = Namespace::create();
-    scenes::a_dead_reader_expires_while_short_lived_clients_write(&space.url()).await;
+    scenarios::expire_dead_reader(&space.url()).await;
 }
 
 #[tokio::test]
@@ -260,7 +260,7 @@ async fn a_dead_foreign_holders_lease_goes_to_a_non_blocking_acquire() {
         r#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"pod-7","leaseDurationSeconds":1}}"#;
     space.leases("POST", "", lease);
 
-    scenes::until("the lease never expires", async || {
+    scenarios::until("the lease never expires", async || {
         connect(&space).await.mutex("a").unwrap().try_acquire().await.unwrap().is_some()
     })
     .await;
@@ -271,7 +271,7 @@ async fn a_dead_foreign_holders_lease_goes_to_a_non_blocking_acquire() {
 async fn the_lease_of_a_dead_holder_is_removed() {
     let space = Namespace::create();
     acquire(&connect(&space).await, "job-7").await.detach().await.unwrap();
-    scenes::until("the lease stays", async || {
+    scenarios::until("the lease stays", async || {
         acquire(&connect(&space).await, "a").await.release().await.unwrap();
         !space.leases("GET", "", "").contains("job-7")
     })
@@ -286,7 +286,7 @@ async fn a_holder_whose_lease_is_deleted_is_told_and_tokens_rise() {
     space.leases("DELETE", "/a", "");
     let next = acquire(&late, "a").await;
     assert!(next.token() > guard.token());
-    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     assert_eq!(next.state(), GuardState::Held);
 }
 
@@ -312,24 +312,24 @@ async fn names_that_kubernetes_cannot_spell_are_locks_of_their_own() {
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = KubeServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::take_turns(&server.url_at(proxy.port(), "admin"), || proxy.reset_connections());
+    scenarios::take_turns(&server.url_at(proxy.port(), "admin"), || proxy.reset_connections());
 }
 
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = KubeServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_holder(&server.url(), &server.url_at(proxy.port(), "admin"), &proxy);
+    scenarios::isolate_holder(&server.url(), &server.url_at(proxy.port(), "admin"), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     let mut server = KubeServer::start();
-    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+    scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = KubeServer::start();
-    scenes::freeze(&server.url(), |signal| server.signal(signal)).await;
+    scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }

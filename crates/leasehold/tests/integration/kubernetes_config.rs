@@ -1,7 +1,7 @@
 //! The kubeconfig forms that kubectl accepts, and permanent errors in one, on a real API server.
 #![cfg(feature = "kubernetes")]
 
-use crate::support::scenes::{acquire, refused};
+use crate::support::scenarios::{acquire, open_error};
 use leasehold::{Client, ErrorKind};
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::process::TempFolder;
@@ -124,7 +124,7 @@ async fn a_kubeconfig_works_as_for_kubectl_or_fails_at_once_with_the_remedy() {
         (TRUSTED, "exec: {command: 'true'}", ErrorKind::Config, "printed no ExecCredential"),
         (TRUSTED, "tokenFile: missing", ErrorKind::Config, "missing cannot be read"),
     ] {
-        let (found, message) = refused(&scene.url(cluster, user)).await;
+        let (found, message) = open_error(&scene.url(cluster, user)).await;
         assert!(found == kind && message.contains(words), "{cluster}; {user}: {message}");
     }
     let bucket = scene.folder.join("aws");
@@ -134,7 +134,7 @@ async fn a_kubeconfig_works_as_for_kubectl_or_fails_at_once_with_the_remedy() {
             (scene.server.port(), bucket.display(), scene.folder.join("other.crt"));
         let url =
             format!("s3://b?endpoint=127.0.0.1:{port}&credentials={bucket}&ca={}", ca.display());
-        let (kind, message) = refused(&url).await;
+        let (kind, message) = open_error(&url).await;
         assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
     }
 }

@@ -28,7 +28,7 @@ async fn keeps_its_locks(database: &Database, url: &str, count: usize) {
 
     tokio::time::sleep(DURATION / 4).await;
     let blocked = client.mutex("blocked").unwrap().acquire().await.unwrap();
-    let transaction = database.block(from_ref(&blocked)).await;
+    let transaction = database.lock_rows(from_ref(&blocked)).await;
     tokio::time::sleep(DURATION / 2).await;
     assert_eq!(blocked.state(), GuardState::Lost);
     drop(transaction);

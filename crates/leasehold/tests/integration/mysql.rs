@@ -1,7 +1,7 @@
 //! MySQL and MariaDB with missing permissions, wrong passwords and broken connections.
 #![cfg(feature = "mysql")]
 
-use crate::support::scenes::{self, acquire, refused};
+use crate::support::scenarios::{self, acquire, open_error};
 use leasehold::{Client, ErrorKind, Guard, GuardState};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
@@ -24,7 +24,7 @@ async fn a_refused_client_is_told_what_to_change() {
     server.query("CREATE USER app IDENTIFIED BY 'right'; CREATE USER reader; GRANT SELECT ON app.* TO app, reader");
 
     let told = async |url: &str| {
-        let (kind, message) = refused(url).await;
+        let (kind, message) = open_error(url).await;
         let place = format!("mysql: 127.0.0.1:{} ", server.port());
         (kind, message.strip_prefix(&place).unwrap_or(&message).to_owned())
     };
@@ -63,7 +63,7 @@ async fn an_administrator_pastes_the_statements_of_the_error() {
     server.query("CREATE USER reader; GRANT SELECT ON app.* TO reader");
     let url = server.url("app").replace("root@", "reader@");
 
-    let (kind, message) = refused(&url).await;
+    let (kind, message) = open_error(&url).await;
 
     assert!(kind == ErrorKind::Permission && message.lines().count() == 2, "{message}");
     server.query(message.split_once("runs:\n").unwrap().1);
@@ -77,7 +77,7 @@ async fn a_log_that_refuses_locks_is_named_with_its_setting() {
     let server = MysqlServer::start_with(&["--log-bin", "--binlog-format=STATEMENT"]);
     server.query("CREATE DATABASE app");
 
-    let (kind, message) = refused(&server.url("app")).await;
+    let (kind, message) = open_error(&server.url("app")).await;
 
     assert_eq!(kind, ErrorKind::Config, "{message}");
     server.query(message.split_once("runs:\n").unwrap().1);
@@ -88,7 +88,7 @@ async fn a_log_that_refuses_locks_is_named_with_its_setting() {
 async fn options_that_would_leave_a_password_unprotected_are_refused() {
     for (options, reason) in [("tls=maybe", "tls is on or off"), ("ca=/nowhere", "ca needs TLS")] {
         let (kind, message) =
-            refused(&format!("mysql://u:hunter2@127.0.0.1:1/app?{options}")).await;
+            open_error(&format!("mysql://u:hunter2@127.0.0.1:1/app?{options}")).await;
         assert!(
             kind == ErrorKind::Config && message.contains(reason) && !message.contains("hunter2"),
             "{message}"
@@ -100,7 +100,7 @@ async fn options_that_would_leave_a_password_unprotected_are_refused() {
 fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = start();
     let ids = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
-    scenes::take_turns(&server.url("app"), || {
+    scenarios::take_turns(&server.url("app"), || {
         // A connection may have closed already.
         server.query(ids).iter().for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
     });
@@ -110,21 +110,21 @@ fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_holder(&server.url("app"), &through(&proxy), &proxy);
+    scenarios::isolate_holder(&server.url("app"), &through(&proxy), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_renewal(&server.url("app"), &through(&proxy), &proxy).await;
+    scenarios::lose_reply(&server.url("app"), &through(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     let mut server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=2"]);
     server.query("CREATE DATABASE app");
-    scenes::outlive_a_restart(&server.url("app"), async || server.restart()).await;
+    scenarios::survive_restart(&server.url("app"), async || server.restart()).await;
 }
 
 #[tokio::test]
@@ -133,7 +133,7 @@ async fn a_full_disk_is_told() {
     let fill = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1114, MESSAGE_TEXT = 'the table is full'";
     let fill =
         format!("USE app; CREATE TRIGGER fill BEFORE INSERT ON leasehold_lock FOR EACH ROW {fill}");
-    scenes::fill_the_disk(
+    scenarios::fill_disk(
         &server.url("app"),
         || drop(server.query(&fill)),
         || drop(server.query("DROP TRIGGER app.fill")),
@@ -145,7 +145,7 @@ async fn a_full_disk_is_told() {
 async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
     let server = start();
     let proxy = Proxy::for_port(server.port());
-    scenes::be_late(&through(&proxy), &proxy).await;
+    scenarios::miss_deadlines(&through(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,7 +161,7 @@ async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
             .len()
             == 1
     };
-    scenes::stall_a_commit(&server.url("app"), &through(&proxy), &proxy, stalls).await;
+    scenarios::stall_commit(&server.url("app"), &through(&proxy), &proxy, stalls).await;
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn a_record_of_a_newer_version_is_left_alone() {
         |text: &str| drop(server.query(&format!("UPDATE app.leasehold_lock SET body = '{text}'")));
     let read =
         || server.query("SELECT TRIM(TRAILING '\n' FROM body) FROM app.leasehold_lock").join("\n");
-    scenes::meet_a_newer_record(&server.url("app"), write, read).await;
+    scenarios::keep_newer_record(&server.url("app"), write, read).await;
 }
 
 /// The host name may resolve to another server by then.
@@ -193,7 +193,7 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
-    scenes::until("the client stays connected", async || connections() == 0).await;
+    scenarios::until("the client stays connected", async || connections() == 0).await;
     server.query("SET GLOBAL read_only = 0");
     acquire(&client, "b").await.release().await.unwrap();
 }
@@ -210,7 +210,7 @@ async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
-    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     let names = server.query("SELECT name FROM app.leasehold_lock");
     assert!(!names.contains(&"b".to_owned()), "{names:?}");
 }
@@ -226,7 +226,7 @@ async fn an_error_that_passes_does_not_end_a_wait() {
             "USE app; CREATE TRIGGER odd BEFORE INSERT ON leasehold_lock FOR EACH ROW {odd}"
         );
         let during = (|| drop(server.query(&begin)), || drop(server.query("DROP TRIGGER app.odd")));
-        scenes::meet_an_unknown_error(&server.url("app"), text, during).await;
+        scenarios::retry_unknown_error(&server.url("app"), text, during).await;
     }
 }
 
@@ -234,7 +234,7 @@ async fn an_error_that_passes_does_not_end_a_wait() {
 async fn a_client_with_one_lock_at_a_time_uses_one_connection() {
     let server = start();
     let count = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
-    scenes::use_one_connection(&server.url("app"), || server.query(count).len()).await;
+    scenarios::use_one_connection(&server.url("app"), || server.query(count).len()).await;
 }
 
 #[tokio::test]
@@ -255,13 +255,13 @@ async fn names_that_were_used_once_do_not_stay() {
     };
     let count =
         || server.query("SELECT name FROM app.leasehold_lock WHERE name LIKE 'upload:%'").len();
-    scenes::sweep_old_names(&server.url("app"), add, count).await;
+    scenarios::sweep_old_names(&server.url("app"), add, count).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = start();
-    scenes::freeze(&server.url("app"), |signal| server.signal(signal)).await;
+    scenarios::freeze(&server.url("app"), |signal| server.signal(signal)).await;
 }
 
 /// One statement per round trip would renew only 2 × 10 s / 0.25 s = 80 locks per TTL.
@@ -281,7 +281,7 @@ async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
     let is_renewed = |guard: &Guard| guard.deadline() > last + Duration::from_secs(4);
     let ended =
         async || guards.check(Duration::ZERO).is_err() || guards.guards().iter().all(is_renewed);
-    scenes::until("the renewals", ended).await;
+    scenarios::until("the renewals", ended).await;
     guards.check(Duration::ZERO).unwrap();
     proxy.set_delay(Duration::ZERO);
     assert_eq!(client.list().await.unwrap().len(), 200);

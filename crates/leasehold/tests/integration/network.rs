@@ -3,7 +3,7 @@
 //! Network stores use TLS and several hosts where they support them.
 #![cfg(all(feature = "_simulation", feature = "tls"))]
 
-use crate::support::scenes::until;
+use crate::support::scenarios::until;
 use crate::tls::{self, Certificates};
 use leasehold::{Client, Guard, GuardState};
 use leasehold_testkit::etcd::EtcdServer;

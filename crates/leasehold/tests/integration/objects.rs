@@ -1,7 +1,7 @@
 //! Object storage with missing buckets, rejected credentials, throttling and failing servers.
 #![cfg(feature = "objects")]
 
-use crate::support::scenes::{self, TTL, acquire, refused};
+use crate::support::scenarios::{self, TTL, acquire, open_error};
 use leasehold::{Client, ErrorKind, GuardState};
 use leasehold_testkit::fake_bucket::{BucketState, FakeBucket, status};
 use leasehold_testkit::minio::MinioServer;
@@ -18,19 +18,19 @@ async fn connect(server: &MinioServer) -> Client {
 async fn a_refused_client_is_told_what_to_change() {
     let server = MinioServer::start();
     let url = server.url();
-    let missing = refused(&url.replace("//locks", "//nowhere")).await;
+    let missing = open_error(&url.replace("//locks", "//nowhere")).await;
     let told = format!("objects: 127.0.0.1:{} has no bucket of this name", server.port());
     assert_eq!(missing, (ErrorKind::Config, told));
-    let nobody = refused(&server.url_at(1, "")).await;
+    let nobody = open_error(&server.url_at(1, "")).await;
     let told = "objects: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
-    let (kind, message) = refused(&url.replace("credentials=", "credentials=/nowhere")).await;
+    let (kind, message) = open_error(&url.replace("credentials=", "credentials=/nowhere")).await;
     assert!(
         kind == ErrorKind::Permission && message.contains("has no key in /nowhere"),
         "{message}"
     );
     server.write_credentials("wrong");
-    let (kind, message) = refused(&url).await;
+    let (kind, message) = open_error(&url).await;
     assert!(
         kind == ErrorKind::Permission && message.contains("this key or its secret"),
         "{message}"
@@ -46,14 +46,14 @@ async fn credentials_that_end_and_are_renewed_keep_the_lock() {
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
 
     server.write_credentials("wrong");
-    scenes::until("no renewal failed", async || guard.state() == GuardState::InDoubt).await;
+    scenarios::until("no renewal failed", async || guard.state() == GuardState::InDoubt).await;
     server.write_credentials("right");
-    scenes::until("no renewal succeeds", async || guard.state() == GuardState::Held).await;
+    scenarios::until("no renewal succeeds", async || guard.state() == GuardState::Held).await;
 
     tokio::time::sleep(TTL * 2).await;
     assert_eq!(guard.state(), GuardState::Held);
     server.write_credentials("wrong");
-    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
 }
 
 /// Such a store would allow two holders.
@@ -62,13 +62,13 @@ async fn credentials_that_end_and_are_renewed_keep_the_lock() {
 async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
     let server = MinioServer::start();
     let careless = serve_fixed_responses("404 Not Found", "200 OK\r\nETag: \"1\"");
-    let (kind, message) = refused(&server.url_at(careless, "")).await;
+    let (kind, message) = open_error(&server.url_at(careless, "")).await;
     assert!(
         kind == ErrorKind::Unsupported && message.contains("two processes could hold one lock"),
         "{message}"
     );
     let old = serve_fixed_responses("404 Not Found", "501 Not Implemented");
-    assert_eq!(refused(&server.url_at(old, "")).await.0, ErrorKind::Unsupported);
+    assert_eq!(open_error(&server.url_at(old, "")).await.0, ErrorKind::Unsupported);
 }
 
 /// Connects, then acquires, renews and releases a lock, and checks that it is free.
@@ -108,7 +108,7 @@ async fn waiters_stay_outside_the_queue_once_the_store_has_limited_their_writes(
     }
 
     let waiters = async || holder.inspect("a").await.unwrap().waiters.len();
-    scenes::until("no waiter is queued", async || waiters().await > 0).await;
+    scenarios::until("no waiter is queued", async || waiters().await > 0).await;
     assert_eq!(waiters().await, 1);
 }
 
@@ -152,7 +152,7 @@ async fn unquoted_etags_are_not_used_on_a_store_that_ignores_them() {
         _ => refuse_quoted_etags(contents, request),
     });
 
-    let (kind, message) = refused(&bucket.url()).await;
+    let (kind, message) = open_error(&bucket.url()).await;
 
     assert!(kind == ErrorKind::Unsupported && message.contains("two processes"), "{message}");
 }
@@ -165,7 +165,7 @@ async fn a_store_that_never_replaces_an_object_is_refused_by_the_first_client() 
         _ => contents.execute(request),
     });
 
-    let (kind, message) = refused(&bucket.url()).await;
+    let (kind, message) = open_error(&bucket.url()).await;
 
     assert!(kind == ErrorKind::Unsupported && message.contains("never be renewed"), "{message}");
 }
@@ -213,7 +213,7 @@ async fn an_error_after_a_completed_write_does_not_leave_the_lock_held() {
         let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
         assert!(lock.try_acquire().await.unwrap_err().outcome_unknown(), "{code}");
 
-        scenes::until("the lock stays held", async || client.list().await.unwrap().is_empty())
+        scenarios::until("the lock stays held", async || client.list().await.unwrap().is_empty())
             .await;
     }
 }
@@ -246,7 +246,7 @@ async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
     for refusal in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
         proxy.redirect_to(serve_fixed_responses(refusal, refusal));
         proxy.reset_connections();
-        scenes::until("the throttling is not reported", async || {
+        scenarios::until("the throttling is not reported", async || {
             let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
             error.to_string().contains("too many requests")
@@ -283,7 +283,7 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_dead_reader_expires_while_short_lived_clients_write() {
     let server = MinioServer::start();
-    scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
+    scenarios::expire_dead_reader(&server.url()).await;
 }
 
 #[tokio::test]
@@ -320,7 +320,7 @@ async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
     server.delete("leasehold/a");
     let next = acquire(&late, "a").await;
     assert!(next.token() > guard.token());
-    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     assert_eq!(next.state(), GuardState::Held);
 }
 
@@ -374,7 +374,7 @@ async fn a_lock_and_its_release_take_two_requests() {
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::take_turns(&server.url_at(proxy.port(), ""), || proxy.reset_connections());
+    scenarios::take_turns(&server.url_at(proxy.port(), ""), || proxy.reset_connections());
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_holder(&server.url(), &server.url_at(proxy.port(), ""), &proxy);
+    scenarios::isolate_holder(&server.url(), &server.url_at(proxy.port(), ""), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -390,19 +390,19 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_renewal(&server.url(), &server.url_at(proxy.port(), ""), &proxy).await;
+    scenarios::lose_reply(&server.url(), &server.url_at(proxy.port(), ""), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     let mut server = MinioServer::start();
-    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+    scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = MinioServer::start();
-    scenes::freeze(&server.url(), |signal| server.signal(signal)).await;
+    scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }

@@ -1,7 +1,7 @@
 //! PostgreSQL with missing permissions, wrong passwords and broken connections.
 #![cfg(feature = "postgres")]
 
-use crate::support::scenes::{self, TTL, acquire, refused};
+use crate::support::scenarios::{self, TTL, acquire, open_error};
 use leasehold::{Client, ErrorKind};
 use leasehold_testkit::clock;
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
@@ -51,7 +51,7 @@ async fn a_refused_client_is_told_what_to_change() {
         ),
     ] {
         let expected = (expected, format!("postgres: 127.0.0.1:{} {told}", server.port()));
-        assert_eq!(refused(&url).await, expected);
+        assert_eq!(open_error(&url).await, expected);
     }
 }
 
@@ -80,14 +80,14 @@ async fn an_administrator_pastes_the_statements_of_the_error() {
     let as_user = |user: &str| server.url().replace("postgres@", user);
     server.query("CREATE ROLE \"my-app\" LOGIN; CREATE ROLE reader LOGIN");
 
-    let (kind, message) = refused(&as_user("my-app@")).await;
+    let (kind, message) = open_error(&as_user("my-app@")).await;
 
     assert!(kind == ErrorKind::Permission && message.lines().count() == 2, "{message}");
     server.query(message.split_once("runs:\n").unwrap().1);
     let client = Client::connect(&as_user("my-app@")).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     // Now only permissions are missing.
-    let (_, message) = refused(&as_user("reader@")).await;
+    let (_, message) = open_error(&as_user("reader@")).await;
     let rights = message.split_once("runs:\n").unwrap().1;
     assert!(rights.starts_with("GRANT"), "{message}");
     server.query(rights);
@@ -151,7 +151,7 @@ async fn locks_work_through_a_proxy_that_refuses_options() {
 #[tokio::test]
 async fn a_server_that_is_down_is_told_at_once() {
     let begun = Instant::now();
-    let (kind, message) = refused("postgres://postgres@127.0.0.1:1/postgres").await;
+    let (kind, message) = open_error("postgres://postgres@127.0.0.1:1/postgres").await;
     assert_eq!(
         (kind, &*message),
         (ErrorKind::Unavailable, "postgres: no connection to 127.0.0.1:1: no server listens there")
@@ -178,41 +178,41 @@ async fn a_record_of_a_newer_version_is_left_alone() {
     let write =
         |text: &str| drop(server.query(&format!("UPDATE leasehold.lock SET body = '{text}'")));
     let read = || server.query("SELECT body FROM leasehold.lock").join("\n");
-    scenes::meet_a_newer_record(&server.url(), write, read).await;
+    scenarios::keep_newer_record(&server.url(), write, read).await;
 }
 
 #[test]
 fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = PostgresServer::start();
     let kill = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'leasehold'";
-    scenes::take_turns(&server.url(), || drop(server.query(kill)));
+    scenarios::take_turns(&server.url(), || drop(server.query(kill)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
-    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+    scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 /// Simulates an address that points to a synchronous standby after its promotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_outlives_a_fail_over_that_loses_nothing_and_its_waiter_is_served() {
     let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
-    scenes::outlive_a_restart(&server.url(), async || server.fail_over()).await;
+    scenarios::survive_restart(&server.url(), async || server.fail_over()).await;
 }
 
 #[test]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_holder(&server.url(), &through(&proxy), &proxy);
+    scenarios::isolate_holder(&server.url(), &through(&proxy), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_renewal(&server.url(), &through(&proxy), &proxy).await;
+    scenarios::lose_reply(&server.url(), &through(&proxy), &proxy).await;
 }
 
 #[tokio::test]
@@ -220,7 +220,7 @@ async fn a_full_disk_is_told() {
     let server = PostgresServer::start();
     let fill = "CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
                 CREATE TRIGGER fill BEFORE INSERT ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION fill()";
-    scenes::fill_the_disk(
+    scenarios::fill_disk(
         &server.url(),
         || drop(server.query(fill)),
         || drop(server.query("DROP FUNCTION fill CASCADE")),
@@ -232,7 +232,7 @@ async fn a_full_disk_is_told() {
 async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::be_late(&through(&proxy), &proxy).await;
+    scenarios::miss_deadlines(&through(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -247,7 +247,7 @@ async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
     );
     let stalls =
         || server.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'").len() == 1;
-    scenes::stall_a_commit(&server.url(), &through(&proxy), &proxy, stalls).await;
+    scenarios::stall_commit(&server.url(), &through(&proxy), &proxy, stalls).await;
 }
 
 /// The queue entry is written before the statement that fails.
@@ -270,13 +270,13 @@ async fn a_waiter_that_gives_up_after_an_error_leaves_no_place_behind() {
          CREATE TRIGGER refuse BEFORE UPDATE ON leasehold.lock
          FOR EACH ROW WHEN (NEW.token_base IS NULL AND NEW.body <> '') EXECUTE FUNCTION refuse()",
     );
-    scenes::until("the lease does not expire", async || {
+    scenarios::until("the lease does not expire", async || {
         clock::now() > dead.deadline.as_nanos() + 100_000_000
     })
     .await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     assert!(lock.acquire_timeout(Duration::from_millis(300)).await.is_err());
-    scenes::nothing_is_left(&server.url()).await;
+    scenarios::assert_no_locks(&server.url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -297,7 +297,7 @@ async fn a_queue_has_a_thousand_waiters_at_most() {
     let waiting = tokio::spawn(async move { lock.acquire().await });
     let waiters = async || client.inspect("a").await.unwrap().waiters.len();
     let was_there = || server.query("SELECT version FROM leasehold.lock") != version;
-    scenes::until("the limit is not met", async || was_there() && waiters().await == 1000).await;
+    scenarios::until("the limit is not met", async || was_there() && waiters().await == 1000).await;
     assert!(!waiting.is_finished());
     waiting.abort();
 }
@@ -333,7 +333,7 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
     acquire(&client, "a").await.release().await.unwrap();
     first.query("ALTER SYSTEM SET default_transaction_read_only = on");
     first.query("SELECT pg_reload_conf()");
-    scenes::until("no server grants the lock", async || {
+    scenarios::until("no server grants the lock", async || {
         let guard = client.mutex("a").unwrap().ttl(TTL).try_acquire().await;
         is_used(&second) && guard.is_ok_and(|guard| guard.is_some())
     })
@@ -345,13 +345,13 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
 fn locks_work_through_a_pooler_that_gives_each_transaction_another_connection() {
     let server = PostgresServer::start();
     let pooler = Pooler::start(&server);
-    scenes::take_turns(&pooler.url(), || {});
+    scenarios::take_turns(&pooler.url(), || {});
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = PostgresServer::start();
-    scenes::freeze(&server.url(), |signal| server.signal_all(signal)).await;
+    scenarios::freeze(&server.url(), |signal| server.signal_all(signal)).await;
 }
 
 #[tokio::test]
@@ -362,14 +362,14 @@ async fn an_error_that_no_version_knows_means_try_again() {
                  CREATE TRIGGER odd BEFORE INSERT OR UPDATE ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION odd()";
     let query = |sql: &str| drop(server.query(sql));
     let during = (|| query(begin), || query("DROP FUNCTION odd CASCADE"));
-    scenes::meet_an_unknown_error(&server.url(), "25P04", during).await;
+    scenarios::retry_unknown_error(&server.url(), "25P04", during).await;
 }
 
 #[tokio::test]
 async fn a_client_with_one_lock_at_a_time_uses_one_connection() {
     let server = PostgresServer::start();
     let count = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
-    scenes::use_one_connection(&server.url(), || server.query(count).len()).await;
+    scenarios::use_one_connection(&server.url(), || server.query(count).len()).await;
 }
 
 #[tokio::test]
@@ -387,7 +387,7 @@ async fn names_that_were_used_once_do_not_stay() {
         rows("in-use:", "0");
     };
     let count = || server.query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'").len();
-    scenes::sweep_old_names(&server.url(), add, count).await;
+    scenarios::sweep_old_names(&server.url(), add, count).await;
 }
 
 /// A named prepared statement would stay on the pooled connection and break the next client.

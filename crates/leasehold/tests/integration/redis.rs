@@ -1,8 +1,8 @@
 //! The Redis engine on a real server: its requests, the keys that it leaves, and its errors.
 #![cfg(feature = "redis")]
 
-use crate::support::redis::{RedisServer, count, requests, residue};
-use crate::support::redis_client::{Client, PLAIN, eventually, lasting, name};
+use crate::support::redis::{RedisServer, call_counts, count, residue};
+use crate::support::redis_client::{Client, NO_COOLDOWN, eventually, long_terms, name};
 use futures_util::FutureExt;
 use leasehold::engine::{ClaimState, Operation, Request};
 use leasehold::engines::redis::RedisOptions;
@@ -22,16 +22,16 @@ use tokio::task::{Id, try_id};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cycle_without_contention_is_two_requests() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
     for at in 0..100 {
         let (claim, _) = client.hold(&format!("r{at}")).await;
         assert_eq!(
-            client.release_as(&format!("r{at}"), claim, true).await.unwrap(),
+            client.release_with(&format!("r{at}"), claim, true).await.unwrap(),
             ReleaseReply::Released
         );
     }
-    let requests = requests(&server);
+    let requests = call_counts(&server);
     // Both are in one write. No `GET` is needed, since a message would report a revocation.
     assert_eq!((count(&requests, "set"), count(&requests, "incr")), (100, 100), "{requests:?}");
     // Valkey 9 deletes the lock without a script.
@@ -54,14 +54,14 @@ async fn a_lock_is_handed_on_whatever_its_name_and_prefix() {
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url =
             format!("{}?prefix={}", server.url(), prefix.replace('{', "%7B").replace('}', "%7D"));
-        let (one, mut other) = (Client::join(&url).await, Client::join(&url).await);
+        let (one, mut other) = (Client::open(&url).await, Client::open(&url).await);
         for name in
             ["order:123:pay", "{a}b", "b{a}", "a}", "1}", "{leasehold:a}", "a{}b{c}", "ключ"]
         {
             let (holder, _) = one.hold(name).await;
-            let (waiter, _) = other.wait_for(name).await;
+            let (waiter, _) = other.enqueue(name).await;
             assert_eq!(one.release(name, holder).await.unwrap(), ReleaseReply::Released);
-            other.hear_grant(waiter).await;
+            other.recv_grant(waiter).await;
             assert_eq!(other.release(name, waiter).await.unwrap(), ReleaseReply::Released);
         }
         let keys: Vec<String> = server.query(&["KEYS", "*"]);
@@ -75,26 +75,26 @@ async fn a_lock_is_handed_on_whatever_its_name_and_prefix() {
 async fn a_hand_off_is_two_requests_once_contention_was_met() {
     let server = RedisServer::start();
     let (mut one, mut other) =
-        (Client::join(&server.url()).await, Client::join(&server.url()).await);
+        (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let (mut holder, _) = one.hold("r").await;
     // Each client encounters contention once.
-    let (mut waiter, _) = other.wait_for("r").await;
-    let (third, _) = one.wait_for("r").await;
+    let (mut waiter, _) = other.enqueue("r").await;
+    let (third, _) = one.enqueue("r").await;
     one.release("r", third).await.unwrap();
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
     for _ in 0..50 {
         one.release("r", holder).await.unwrap();
-        other.hear_grant(waiter).await;
-        (holder, waiter) = (waiter, one.fresh());
-        assert!(matches!(one.ask("r", waiter, (1, true)).await.unwrap(), ClaimReply::Queued(_)));
+        other.recv_grant(waiter).await;
+        (holder, waiter) = (waiter, one.new_id());
+        assert!(matches!(one.claim("r", waiter, (1, true)).await.unwrap(), ClaimReply::Queued(_)));
         std::mem::swap(&mut one, &mut other);
     }
-    let requests = requests(&server);
+    let requests = call_counts(&server);
     assert_eq!(count(&requests, "multi"), 0, "{requests:?}");
     let scripts = count(&requests, "evalsha");
     assert!((100..=140).contains(&scripts), "{requests:?}");
     one.release("r", holder).await.unwrap();
-    other.hear_grant(waiter).await;
+    other.recv_grant(waiter).await;
     other.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -103,20 +103,20 @@ async fn a_hand_off_is_two_requests_once_contention_was_met() {
 async fn a_pushed_grant_names_the_last_ask_and_a_later_token() {
     let server = RedisServer::start();
     let (first, mut second) =
-        (Client::join(&server.url()).await, Client::join(&server.url()).await);
+        (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let (holder, held) = first.hold("r").await;
-    let (waiter, ask) = second.wait_for("r").await;
+    let (waiter, ask) = second.enqueue("r").await;
     assert!(matches!(
-        second.ask("r", waiter, (ask.0 + 5, true)).await.unwrap(),
+        second.claim("r", waiter, (ask.0 + 5, true)).await.unwrap(),
         ClaimReply::Queued(_)
     ));
     // A late request changes nothing.
     assert!(matches!(
-        second.ask("r", waiter, (ask.0 + 2, true)).await.unwrap(),
+        second.claim("r", waiter, (ask.0 + 2, true)).await.unwrap(),
         ClaimReply::Queued(_)
     ));
     first.release("r", holder).await.unwrap();
-    let grant = second.hear_grant(waiter).await;
+    let grant = second.recv_grant(waiter).await;
     assert_eq!(grant.bound, LeaseSpan::FromClaim(leasehold_core::ReqNo(ask.0 + 5)));
     assert!(grant.token > held);
 }
@@ -124,18 +124,18 @@ async fn a_pushed_grant_names_the_last_ask_and_a_later_token() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_foreign_clients_lock_excludes_and_may_have_no_end() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     server.query::<()>(&["SET", "leasehold:r", "somebody else"]);
-    let claim = client.fresh();
-    let reply = client.ask("r", claim, (1, false)).await.unwrap();
+    let claim = client.new_id();
+    let reply = client.claim("r", claim, (1, false)).await.unwrap();
     let ClaimReply::Busy(contention) = reply else { panic!("{reply:?}") };
     assert_eq!((contention.by, contention.lease_left), (None, None));
     let shown =
-        client.engine.inspect(name("r"), client.within(Duration::from_secs(10))).await.unwrap();
+        client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
     assert_eq!(shown.holders[0].foreign.as_deref(), Some("somebody else"));
-    assert!(matches!(client.ask("r", claim, (2, true)).await.unwrap(), ClaimReply::Queued(_)));
+    assert!(matches!(client.claim("r", claim, (2, true)).await.unwrap(), ClaimReply::Queued(_)));
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(client.ask("r", claim, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
+    assert!(matches!(client.claim("r", claim, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -178,21 +178,21 @@ async fn a_redisson_lock_under_the_same_key_is_named_with_the_way_to_migrate() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_foreign_clients_lock_is_left_as_it_is_also_if_its_value_has_as_many_digits_as_a_claim() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     // redis-py and node-redlock write 32 hexadecimal digits. They compare before they delete.
     let foreign = "0a1b2c3d4e5f60718293a4b5c6d7e8f9";
     server.query::<()>(&["SET", "leasehold:r", foreign]);
-    let (waiter, _) = client.wait_for("r").await;
+    let (waiter, _) = client.enqueue("r").await;
     assert_eq!(
         server.query::<String>(&["GET", "leasehold:r"]),
         foreign,
         "its owner must be able to release it"
     );
     let shown =
-        client.engine.inspect(name("r"), client.within(Duration::from_secs(10))).await.unwrap();
+        client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
     assert_eq!(shown.holders[0].foreign.as_deref(), Some(foreign));
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(client.ask("r", waiter, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
+    assert!(matches!(client.claim("r", waiter, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
     assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
     assert!(residue(&server).is_empty());
 }
@@ -200,18 +200,21 @@ async fn a_foreign_clients_lock_is_left_as_it_is_also_if_its_value_has_as_many_d
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients() {
     let server = RedisServer::start();
-    let (client, other) = (Client::join(&server.url()).await, Client::join(&server.url()).await);
+    let (client, other) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let first_ask = async |resource: &str| {
         // After contention on this lock, the client's next claim uses the script immediately.
-        let (met, _) = client.wait_for(resource).await;
+        let (met, _) = client.enqueue(resource).await;
         client.release(resource, met).await.unwrap();
         server.query::<u64>(&["DEL", &format!("leasehold:{resource}")]);
-        client.fresh()
+        client.new_id()
     };
     other.hold("ours").await;
     let waiter = first_ask("ours").await;
     let (holder, _) = other.hold("ours").await;
-    assert!(matches!(client.ask("ours", waiter, (1, true)).await.unwrap(), ClaimReply::Queued(_)));
+    assert!(matches!(
+        client.claim("ours", waiter, (1, true)).await.unwrap(),
+        ClaimReply::Queued(_)
+    ));
     assert_eq!(other.release("ours", holder).await.unwrap(), ReleaseReply::Released);
     let renewal = client.renew("ours", waiter).await.unwrap();
     assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
@@ -221,7 +224,7 @@ async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients(
     let waiter = first_ask("theirs").await;
     for foreign in ["0a1b2c3d4e5f60718293a4b5c6d7e8f9", "anything"] {
         server.query::<()>(&["SET", "leasehold:theirs", foreign]);
-        let asked = client.ask("theirs", waiter, (1, true)).await.unwrap();
+        let asked = client.claim("theirs", waiter, (1, true)).await.unwrap();
         assert!(matches!(asked, ClaimReply::Queued(_)), "{asked:?}");
         assert_eq!(server.query::<String>(&["GET", "leasehold:theirs"]), foreign);
     }
@@ -230,9 +233,9 @@ async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_whose_value_has_no_plus_is_renewed_and_passed_on_by_its_owner_all_the_same() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
-    let (waiter, _) = client.wait_for("r").await;
+    let (waiter, _) = client.enqueue("r").await;
     // The first schema version wrote the value like this.
     server.query::<()>(&["SET", "leasehold:r", &holder.to_string(), "KEEPTTL"]);
     assert!(matches!(client.renew("r", holder).await.unwrap(), RenewReply::Renewed(_)));
@@ -246,11 +249,11 @@ async fn a_hold_whose_value_has_no_plus_is_renewed_and_passed_on_by_its_owner_al
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_in_use_by_another_kind_of_key_is_a_config_error() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     server.query::<()>(&["HSET", "leasehold:r", "a", "b"]);
     // A waiter gets this error from its second request, which would queue and is sent at once.
     for ask in [(1, false), (2, true)] {
-        let error = client.ask("r", client.fresh(), ask).await.unwrap_err();
+        let error = client.claim("r", client.new_id(), ask).await.unwrap_err();
         assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Config, false), "{error}");
         assert_eq!(error.resource(), Some(&name("r")));
     }
@@ -272,9 +275,9 @@ async fn missing_rights_are_named() {
         let user = format!("u{at}");
         add_user(&server, &user, rights);
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
-        let error = match Client::try_join(&url).await {
+        let error = match Client::try_open(&url).await {
             Err(error) => error,
-            Ok(client) => client.ask("r", client.fresh(), (no, false)).await.unwrap_err(),
+            Ok(client) => client.claim("r", client.new_id(), (no, false)).await.unwrap_err(),
         };
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
         let named = missing.iter().any(|missing| error.to_string().contains(missing));
@@ -287,8 +290,8 @@ async fn missing_rights_are_named() {
 async fn without_the_right_to_publish_nothing_is_taken_away_at_once() {
     let server = RedisServer::start();
     add_user(&server, "app", "~* &* +@all -publish");
-    let holder = Client::join(&server.url()).await;
-    let mute = Client::join(&format!("redis://app:secret@127.0.0.1:{}", server.port())).await;
+    let holder = Client::open(&server.url()).await;
+    let mute = Client::open(&format!("redis://app:secret@127.0.0.1:{}", server.port())).await;
     let (claim, _) = holder.hold("r").await;
     let error = mute
         .engine
@@ -298,7 +301,7 @@ async fn without_the_right_to_publish_nothing_is_taken_away_at_once() {
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Permission, false), "{error}");
     assert_eq!(
         holder.renew("r", claim).await.unwrap().bound(),
-        Some(LeaseSpan::FromSend(lasting().ttl))
+        Some(LeaseSpan::FromSend(long_terms().ttl))
     );
     assert_eq!(holder.release("r", claim).await.unwrap(), ReleaseReply::Released);
 }
@@ -323,13 +326,13 @@ async fn the_documented_rights_are_enough() {
     // In Redis 6.2, a new user has all channels.
     add_user(&server, "app", &format!("resetchannels {rights}"));
     let url = format!("redis://app:secret@127.0.0.1:{}", server.port());
-    let (first, mut second) = (Client::join(&url).await, Client::join(&url).await);
+    let (first, mut second) = (Client::open(&url).await, Client::open(&url).await);
     assert!(second.engine.capabilities().push);
     let (holder, _) = first.hold("r").await;
-    let (waiter, _) = second.wait_for("r").await;
+    let (waiter, _) = second.enqueue("r").await;
     first.release("r", holder).await.unwrap();
-    second.hear_grant(waiter).await;
-    assert_eq!(first.engine.list(first.within(Duration::from_secs(10))).await.unwrap().len(), 1);
+    second.recv_grant(waiter).await;
+    assert_eq!(first.engine.list(first.deadline(Duration::from_secs(10))).await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -342,12 +345,12 @@ async fn without_the_right_to_subscribe_or_publish_asking_finds_the_grant() {
         }
         add_user(&server, user, &format!("~* &* +@all {rights}"));
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
-        let (first, second) = (Client::join(&url).await, Client::join(&url).await);
+        let (first, second) = (Client::open(&url).await, Client::open(&url).await);
         assert_eq!(second.engine.capabilities().push, user == "nopub");
         let (holder, _) = first.hold("r").await;
-        let (waiter, ask) = second.wait_for("r").await;
+        let (waiter, ask) = second.enqueue("r").await;
         assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
-        let reply = second.ask("r", waiter, (ask.0 + 1, true)).await.unwrap();
+        let reply = second.claim("r", waiter, (ask.0 + 1, true)).await.unwrap();
         assert!(matches!(reply, ClaimReply::Granted(_)), "{user}: {reply:?}");
         second.release("r", waiter).await.unwrap();
     }
@@ -356,7 +359,7 @@ async fn without_the_right_to_subscribe_or_publish_asking_finds_the_grant() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_without_scripts_is_refused_and_one_without_resp3_or_subscriptions_is_not() {
     let server = RedisServer::start_with(&["--rename-command", "EVALSHA", ""]);
-    let error = Client::try_join(&server.url()).await.err().unwrap();
+    let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert!(
         error.to_string().ends_with(", or a proxy before it, does not know EVALSHA"),
@@ -364,7 +367,7 @@ async fn a_proxy_without_scripts_is_refused_and_one_without_resp3_or_subscriptio
     );
     for command in ["HELLO", "SUBSCRIBE"] {
         let server = RedisServer::start_with(&["--rename-command", command, ""]);
-        let client = Client::join(&server.url()).await;
+        let client = Client::open(&server.url()).await;
         assert!(!client.engine.capabilities().push, "{command}");
         let (claim, _) = client.hold("r").await;
         assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
@@ -378,7 +381,7 @@ async fn existing_connections_can_be_handed_in() {
     let options = RedisOptions::new()
         .prefix("app:")
         .existing_connections(move || tokio::net::TcpStream::connect(("127.0.0.1", port)));
-    let client = Client::join_with("redis://ignored", options).await.unwrap();
+    let client = Client::open_with("redis://ignored", options).await.unwrap();
     client.hold("r").await;
     assert_eq!(server.query::<u32>(&["EXISTS", "app:r"]), 1);
 }
@@ -426,7 +429,7 @@ async fn an_existing_connection_stays_with_its_task() {
         async move { Ok(Noted(tokio::net::TcpStream::connect(("127.0.0.1", port)).await?, notes)) }
     };
     let options = RedisOptions::new().existing_connections(connect);
-    let client = Arc::new(Client::join_with("redis://ignored", options).await.unwrap());
+    let client = Arc::new(Client::open_with("redis://ignored", options).await.unwrap());
     let callers = (1..=20).map(|serial| {
         let (client, tasks) = (Arc::clone(&client), Arc::clone(&tasks));
         tokio::spawn(async move {
@@ -450,11 +453,11 @@ async fn a_wrong_or_missing_password_is_a_permission_error_without_the_password(
         format!("redis://:wr0ng@127.0.0.1:{port}"),
         format!("redis://u:wr0ng@127.0.0.1:{port}"),
     ] {
-        let error = Client::try_join(&url).await.err().expect("the server rejects it");
+        let error = Client::try_open(&url).await.err().expect("the server rejects it");
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
         assert!(!format!("{error} {error:?}").contains("wr0ng"));
     }
-    let client = Client::join(&format!("redis://:right@127.0.0.1:{port}")).await;
+    let client = Client::open(&format!("redis://:right@127.0.0.1:{port}")).await;
     client.hold("r").await;
     assert!(!format!("{:?}", client.engine).contains("right"));
 }
@@ -473,7 +476,7 @@ async fn a_server_that_is_too_old_is_named_with_its_version() {
             socket.write_all(hello.repeat(requests).as_bytes()).unwrap();
         }
     });
-    let error = Client::try_join(&url).await.err().expect("it is too old");
+    let error = Client::try_open(&url).await.err().expect("it is too old");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert_eq!(error.to_string(), "redis: redis 6.0 or newer is needed, this server is 5.0.9");
 }
@@ -481,7 +484,7 @@ async fn a_server_that_is_too_old_is_named_with_its_version() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_a_cluster_is_refused_before_a_lock_is_taken_there() {
     let server = RedisServer::start_with(&["--cluster-enabled", "yes"]);
-    let error = Client::try_join(&server.url()).await.err().expect("its scripts would fail");
+    let error = Client::try_open(&server.url()).await.err().expect("its scripts would fail");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     let told = "is a node of a cluster: write redis+cluster://";
     assert_eq!(error.to_string(), format!("redis: 127.0.0.1:{} {told}", server.port()));
@@ -490,14 +493,14 @@ async fn a_node_of_a_cluster_is_refused_before_a_lock_is_taken_there() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_there_and_a_wrong_database_are_told_at_connect() {
     let port = free_port();
-    let error = Client::try_join(&format!("redis://127.0.0.1:{port}")).await.err().unwrap();
+    let error = Client::try_open(&format!("redis://127.0.0.1:{port}")).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(
         error.to_string(),
         format!("redis: no connection to 127.0.0.1:{port}: no server listens there")
     );
     let server = RedisServer::start();
-    let error = Client::try_join(&format!("{}/99", server.url())).await.err().unwrap();
+    let error = Client::try_open(&format!("{}/99", server.url())).await.err().unwrap();
     assert_eq!(
         (error.kind(), error.to_string()),
         (ErrorKind::Config, format!("redis: 127.0.0.1:{} has no database 99", server.port()))
@@ -508,10 +511,10 @@ async fn nobody_there_and_a_wrong_database_are_told_at_connect() {
 async fn an_eviction_policy_that_endangers_locks_is_warned_of() {
     let server =
         RedisServer::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     assert!(client.redis.warnings()[0].contains("allkeys-lru"));
     let server = RedisServer::start();
-    assert!(Client::join(&server.url()).await.redis.warnings().is_empty());
+    assert!(Client::open(&server.url()).await.redis.warnings().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -519,20 +522,20 @@ async fn a_unix_socket_serves_as_well() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("redis.sock").to_str().unwrap().to_owned();
     let _server = RedisServer::start_with(&["--unixsocket", &path]);
-    let client = Client::join(&format!("redis+unix://{path}?db=3&prefix=app:")).await;
+    let client = Client::open(&format!("redis+unix://{path}?db=3&prefix=app:")).await;
     let (claim, _) = client.hold("r").await;
     assert_eq!(
         client.renew("r", claim).await.unwrap().bound(),
-        Some(LeaseSpan::FromSend(lasting().ttl))
+        Some(LeaseSpan::FromSend(long_terms().ttl))
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longer() {
     let server = RedisServer::start();
-    let (first, second) = (Client::join(&server.url()).await, Client::join(&server.url()).await);
+    let (first, second) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let names = async || {
-        let shown = second.engine.list(second.within(Duration::from_secs(10))).await.unwrap();
+        let shown = second.engine.list(second.deadline(Duration::from_secs(10))).await.unwrap();
         shown
             .into_iter()
             .map(|shown| (shown.resource, shown.holders[0].state, shown.waiters.len()))
@@ -540,7 +543,7 @@ async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longe
     };
     let (kept, _) = first.hold("kept").await;
     first.hold("left").await;
-    first.renew_as("kept", kept, true).await.unwrap();
+    first.renew_with("kept", kept, true).await.unwrap();
     assert_eq!(
         names().await[0],
         (name("kept"), ClaimState::Detached, 0),
@@ -556,7 +559,12 @@ async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longe
         names().await.into_iter().map(|(resource, ..)| resource).collect();
     assert_eq!(resources, [name("kept")]);
     assert_eq!(
-        first.engine.claim(first.call("x", first.fresh(), (1, true))).await.unwrap_err().kind(),
+        first
+            .engine
+            .claim(first.claim_req("x", first.new_id(), (1, true)))
+            .await
+            .unwrap_err()
+            .kind(),
         ErrorKind::Unavailable
     );
     assert_eq!(second.release("kept", kept).await.unwrap(), ReleaseReply::Released);
@@ -586,16 +594,16 @@ async fn a_lock_that_min_hold_keeps_closed_is_listed_also_after_its_client_has_e
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_claims_leave_nothing_once_they_are_released() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("held").await;
     for at in 0..200u64 {
         for resource in ["held", "free"] {
-            let claim = client.fresh();
+            let claim = client.new_id();
             let no = 1 + u32::try_from(at % 2).unwrap();
-            let ask = client.ask(resource, claim, (no, true));
+            let ask = client.claim(resource, claim, (no, true));
             // Dropped before its first poll, after it, or while in flight.
             let _ = tokio::time::timeout(Duration::from_micros(at * 3), ask).await;
-            client.release_as(resource, claim, no == 1).await.unwrap();
+            client.release_with(resource, claim, no == 1).await.unwrap();
         }
     }
     client.release("held", holder).await.unwrap();
@@ -639,16 +647,17 @@ async fn drop_acquires(client: &leasehold::Client, resource: &str, spans: [u64; 
 fn a_verb_may_be_polled_without_any_runtime() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let client = runtime.block_on(Client::join(&server.url()));
+    let client = runtime.block_on(Client::open(&server.url()));
     // The runtime that connected is not running, so the engine must not use its connection.
-    let claim = client.fresh();
-    let reply = block_on(client.engine.claim(client.call("r", claim, (1, true)))).unwrap();
+    let claim = client.new_id();
+    let reply = block_on(client.engine.claim(client.claim_req("r", claim, (1, true)))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
     let release =
-        Request { awaited: true, ..client.request("r", claim, Operation::Release(PLAIN)) };
+        Request { awaited: true, ..client.request("r", claim, Operation::Release(NO_COOLDOWN)) };
     assert_eq!(block_on(client.engine.release(release)).unwrap(), ReleaseReply::Released);
     drop(runtime);
-    let reply = block_on(client.engine.claim(client.call("r", client.fresh(), (1, true)))).unwrap();
+    let reply =
+        block_on(client.engine.claim(client.claim_req("r", client.new_id(), (1, true)))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
     let connections = || {
         server
@@ -685,14 +694,14 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn there_are_never_more_than_two_connections() {
     let server = RedisServer::start();
-    let mut client = Client::join(&server.url()).await;
+    let mut client = Client::open(&server.url()).await;
     client.hold("r").await;
     let connections = || server.query::<String>(&["CLIENT", "LIST"]).lines().count() - 1;
     assert_eq!(connections(), 2);
     for at in 0..20 {
         server.query::<u32>(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
         server.query::<u32>(&["CLIENT", "KILL", "TYPE", "pubsub", "SKIPME", "yes"]);
-        client.hear_reconnect().await;
+        client.recv_reconnect().await;
         assert!(connections() <= 2);
         let (claim, _) = client.hold(&format!("r{at}")).await;
         client.release(&format!("r{at}"), claim).await.unwrap();

@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use crate::support::redis_client::{Client, PATIENCE, PLAIN, eventually, lasting, name};
+use crate::support::redis_client::{Client, NO_COOLDOWN, TIMEOUT, eventually, long_terms, name};
 use leasehold::engine::{Event, Operation, Request};
 use leasehold::{ErrorKind, Released, Token};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply};
@@ -32,7 +32,7 @@ async fn is_pending<F: Future + Unpin>(future: &mut F) -> bool {
     .await
 }
 
-const RENEWED: fn() -> Option<LeaseSpan> = || Some(LeaseSpan::FromSend(lasting().ttl));
+const RENEWED: fn() -> Option<LeaseSpan> = || Some(LeaseSpan::FromSend(long_terms().ttl));
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_release_of_an_abandoned_hold_is_retried_while_the_caller_wants_it() {
@@ -78,17 +78,17 @@ async fn on_a_slow_network_a_short_ttl_breaks_no_connection() {
 async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
-    let mut client = Client::join(&proxy.url()).await;
+    let mut client = Client::open(&proxy.url()).await;
     client.hold("held").await;
     proxy.reject_connections(true);
     proxy.reset_connections();
-    let (claim, patience) = (client.fresh(), client.within(PATIENCE));
+    let (claim, patience) = (client.new_id(), client.deadline(TIMEOUT));
     let error = loop {
         let error = client.renew("r", claim).await.unwrap_err();
         if !error.outcome_unknown() {
             break error;
         }
-        assert!(client.within(Duration::ZERO) < patience, "the loss must be noticed: {error}");
+        assert!(client.deadline(Duration::ZERO) < patience, "the loss must be noticed: {error}");
     };
     assert_eq!(
         (error.kind(), error.outcome_unknown()),
@@ -96,7 +96,7 @@ async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself
         "nothing was sent: {error}"
     );
     proxy.reject_connections(false);
-    client.hear_reconnect().await;
+    client.recv_reconnect().await;
     client.hold("r").await;
 }
 
@@ -105,13 +105,13 @@ fn a_release_goes_out_by_the_driver_while_the_callers_runtime_is_blocked() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = Client::join(&server.url()).await;
+        let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
-        let deadline = client.within(Duration::from_millis(300));
+        let deadline = client.deadline(Duration::from_millis(300));
         let call = Request {
             awaited: true,
             deadline,
-            ..client.request("r", claim, Operation::Release(PLAIN))
+            ..client.request("r", claim, Operation::Release(NO_COOLDOWN))
         };
         let mut release = Box::pin(client.engine.release(call));
         assert!(is_pending(&mut release).await);
@@ -130,13 +130,13 @@ fn a_release_whose_caller_went_away_before_it_was_written_goes_out_all_the_same(
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = runtime.block_on(async {
-        let client = Client::join(&server.url()).await;
+        let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
-        let deadline = client.within(Duration::from_secs(60));
+        let deadline = client.deadline(Duration::from_secs(60));
         let call = Request {
             awaited: true,
             deadline,
-            ..client.request("r", claim, Operation::Release(PLAIN))
+            ..client.request("r", claim, Operation::Release(NO_COOLDOWN))
         };
         assert!(is_pending(&mut Box::pin(client.engine.release(call))).await);
         client
@@ -153,7 +153,7 @@ fn a_release_whose_caller_went_away_before_it_was_written_goes_out_all_the_same(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_that_the_server_forgot_are_sent_again() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("r").await;
     server.query::<()>(&["SCRIPT", "FLUSH"]);
     assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
@@ -165,9 +165,9 @@ async fn scripts_that_the_server_forgot_are_sent_again() {
 async fn a_push_with_a_token_below_the_floor_is_no_grant() {
     let server = RedisServer::start();
     let (first, mut second) =
-        (Client::join(&server.url()).await, Client::join(&server.url()).await);
+        (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let (holder, before) = first.hold("r").await;
-    let (waiter, ask) = second.wait_for("r").await;
+    let (waiter, ask) = second.enqueue("r").await;
     server.query::<()>(&["SET", COUNTER, "5"]);
     first.release("r", holder).await.unwrap();
     let pick = |event| match event {
@@ -175,8 +175,8 @@ async fn a_push_with_a_token_below_the_floor_is_no_grant() {
         Event::Granted(grant) => panic!("{grant:?} must not be accepted"),
         _ => None,
     };
-    assert_eq!(second.hear("the hint to retry", pick).await, waiter);
-    assert!(token(second.ask("r", waiter, (ask.0 + 1, true)).await.unwrap()) > before);
+    assert_eq!(second.recv("the hint to retry", pick).await, waiter);
+    assert!(token(second.claim("r", waiter, (ask.0 + 1, true)).await.unwrap()) > before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,14 +185,14 @@ async fn while_the_stores_clock_is_behind_its_tokens_nothing_is_granted_and_noth
     let time: Vec<u64> = server.query(&["TIME"]);
     let ahead = (time[0] + 3600) * 1_000_000;
     server.query::<()>(&["SET", COUNTER, &ahead.to_string()]);
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (claim, token) = client.hold("r").await;
     assert!(token.counter() > ahead);
     client.release("r", claim).await.unwrap();
     server.query::<()>(&["DEL", COUNTER]);
-    let claim = client.fresh();
+    let claim = client.new_id();
     for no in 1..=2 {
-        let error = client.ask("r", claim, (no, true)).await.unwrap_err();
+        let error = client.claim("r", claim, (no, true)).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
@@ -207,12 +207,12 @@ async fn while_the_stores_clock_is_behind_its_tokens_nothing_is_granted_and_noth
 async fn with_full_memory_nothing_new_is_granted_and_holds_are_renewed_handed_over_and_released() {
     let server = RedisServer::start_with(&["--maxmemory-policy", "noeviction"]);
     let (first, mut second) =
-        (Client::join(&server.url()).await, Client::join(&server.url()).await);
+        (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let (holder, before) = first.hold("r").await;
-    let (waiter, _) = second.wait_for("r").await;
+    let (waiter, _) = second.enqueue("r").await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
     for no in 1..=2 {
-        let error = first.ask("s", first.fresh(), (no, true)).await.unwrap_err();
+        let error = first.claim("s", first.new_id(), (no, true)).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
@@ -222,19 +222,19 @@ async fn with_full_memory_nothing_new_is_granted_and_holds_are_renewed_handed_ov
     assert!(!exists(&server, "s"));
     assert_eq!(first.renew("r", holder).await.unwrap().bound(), RENEWED());
     assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
-    let grant = second.hear_grant(waiter).await;
+    let grant = second.recv_grant(waiter).await;
     assert!(grant.token > before);
     assert_eq!(second.renew("r", waiter).await.unwrap().bound(), RENEWED());
     assert_eq!(second.release("r", waiter).await.unwrap(), ReleaseReply::Released);
     assert!(!exists(&server, "r"));
     // New clients can still connect.
-    Client::join(&server.url()).await;
+    Client::open(&server.url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_is_unavailable_and_says_why() {
     let server = RedisServer::start();
-    let mut client = Client::join(&server.url()).await;
+    let mut client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("r").await;
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
@@ -242,7 +242,7 @@ async fn a_replica_is_unavailable_and_says_why() {
     assert_eq!(client.renew("r", claim).await.unwrap_err().kind(), ErrorKind::Unavailable);
     for error in [
         client.renew("r", claim).await.unwrap_err(),
-        client.ask("s", client.fresh(), (1, true)).await.unwrap_err(),
+        client.claim("s", client.new_id(), (1, true)).await.unwrap_err(),
     ] {
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
@@ -251,10 +251,10 @@ async fn a_replica_is_unavailable_and_says_why() {
         );
         assert!(error.to_string().contains("replica"), "{error}");
     }
-    let error = Client::try_join(&server.url()).await.err().unwrap();
+    let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     server.query::<()>(&["REPLICAOF", "NO", "ONE"]);
-    client.hear_reconnect().await;
+    client.recv_reconnect().await;
     assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
 }
 
@@ -263,7 +263,7 @@ async fn a_server_that_takes_and_never_answers_is_given_up_in_time() {
     let server = RedisServer::start();
     server.freeze();
     let before = std::time::Instant::now();
-    let error = Client::try_join(&server.url()).await.err().unwrap();
+    let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(before.elapsed() < Duration::from_secs(15));
     server.thaw();
@@ -290,12 +290,12 @@ async fn a_server_without_its_replicas_is_unavailable_for_now() {
         // It ignores `min-replicas-to-write` in scripts, which `doctor` reports.
         return;
     }
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("held").await;
     server.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     for error in [
-        client.ask("r", client.fresh(), (1, true)).await.unwrap_err(),
-        client.ask("r", client.fresh(), (2, true)).await.unwrap_err(),
+        client.claim("r", client.new_id(), (1, true)).await.unwrap_err(),
+        client.claim("r", client.new_id(), (2, true)).await.unwrap_err(),
         client.renew("held", claim).await.unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");

@@ -1,9 +1,9 @@
 //! The registry through which Redis clients list each other's locks, also with thousands of them.
 #![cfg(feature = "redis")]
 
-use crate::support::redis::{RedisServer, call_script, count, requests};
+use crate::support::redis::{RedisServer, call_counts, call_script, count};
 use crate::support::redis_client::name;
-use crate::support::scenes::until;
+use crate::support::scenarios::until;
 use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::{Duration, Instant};
@@ -215,7 +215,7 @@ async fn follow(server: &RedisServer) -> (u64, u64) {
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
     let mut changed = std::pin::pin!(follower.changed("a", &seen));
     assert!(tokio::time::timeout(Duration::from_secs(3), &mut changed).await.is_err());
-    let requests = requests(server);
+    let requests = call_counts(server);
 
     let _guard = follower.mutex("a").unwrap().acquire().await.unwrap();
 

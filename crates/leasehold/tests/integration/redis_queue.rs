@@ -3,8 +3,8 @@
 //! The module `queue` of the tests of `leasehold-wire` covers the scripts in isolation.
 #![cfg(feature = "redis")]
 
-use crate::support::redis::{RedisServer, count, requests, residue};
-use crate::support::redis_client::{Client, lasting, name};
+use crate::support::redis::{RedisServer, call_counts, count, residue};
+use crate::support::redis_client::{Client, long_terms, name};
 use leasehold::ClaimId;
 use leasehold_core::{ClaimReply, ReleaseReply, RenewReply};
 use leasehold_wire::{Keys, Space};
@@ -29,9 +29,9 @@ fn now_us(server: &RedisServer) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_full_of_dead_entries_is_passed_in_bounded_steps() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
-    let (waiter, _) = client.wait_for("r").await;
+    let (waiter, _) = client.enqueue("r").await;
     for at in 0..450 {
         // Half of the entries have expired, and the others are missing.
         let dead = format!("{at:032x}");
@@ -50,13 +50,13 @@ async fn a_queue_full_of_dead_entries_is_passed_in_bounded_steps() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_that_passed_the_queue_hands_over_to_it_once_a_waiter_has_asked_again() {
     let server = RedisServer::start();
-    let (client, newcomer) = (Client::join(&server.url()).await, Client::join(&server.url()).await);
+    let (client, newcomer) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
     client.hold("r").await;
-    let (waiter, _) = client.wait_for("r").await;
+    let (waiter, _) = client.enqueue("r").await;
     // Simulates an expired lease. The new client uses native commands, which ignore the queue.
     server.query::<u64>(&["DEL", "leasehold:r"]);
     let (passed, _) = newcomer.hold("r").await;
-    let beat = client.ask("r", waiter, (2, true)).await.unwrap();
+    let beat = client.claim("r", waiter, (2, true)).await.unwrap();
     assert!(matches!(beat, ClaimReply::Queued(_)), "{beat:?}");
     assert_eq!(newcomer.release("r", passed).await.unwrap(), ReleaseReply::Released);
     let renewal = client.renew("r", waiter).await.unwrap();
@@ -68,9 +68,9 @@ async fn a_newcomer_that_passed_the_queue_hands_over_to_it_once_a_waiter_has_ask
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_that_nobody_waits_for_any_more_is_released_like_any_other() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
-    let (waiter, _) = client.wait_for("r").await;
+    let (waiter, _) = client.enqueue("r").await;
     client.release("r", waiter).await.unwrap();
     assert!(matches!(client.renew("r", holder).await.unwrap(), RenewReply::Renewed(_)));
     assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
@@ -82,9 +82,9 @@ async fn a_lock_that_nobody_waits_for_any_more_is_released_like_any_other() {
 async fn waiters_that_are_all_late_are_passed_in_bounded_steps_and_keep_their_order() {
     for waiters in [10, 1_000] {
         let server = RedisServer::start();
-        let client = Client::join(&server.url()).await;
+        let client = Client::open(&server.url()).await;
         let (holder, _) = client.hold("r").await;
-        client.wait_for("r").await;
+        client.enqueue("r").await;
         server.query::<u64>(&["DEL", &queue()]);
         for serial in 1..=waiters {
             enter(&server, serial, (30_000_000, 90_000_000));
@@ -96,7 +96,7 @@ async fn waiters_that_are_all_late_are_passed_in_bounded_steps_and_keep_their_or
         let before = entries();
         server.query::<()>(&["CONFIG", "RESETSTAT"]);
         assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
-        let looked_at = count(&requests(&server), "lindex");
+        let looked_at = count(&call_counts(&server), "lindex");
         assert!((1..=101).contains(&looked_at), "{looked_at}");
         assert_eq!(entries(), before);
         assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 0, "no waiter is granted");
@@ -109,10 +109,10 @@ async fn waiters_that_are_all_late_are_passed_in_bounded_steps_and_keep_their_or
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     client.hold("r").await;
-    let life = u64::try_from(lasting().place_life.as_micros()).unwrap();
-    let ttl = u64::try_from(lasting().ttl.as_micros()).unwrap();
+    let life = u64::try_from(long_terms().place_life.as_micros()).unwrap();
+    let ttl = u64::try_from(long_terms().ttl.as_micros()).unwrap();
     let end = || {
         // Redis 6.2 has no PEXPIRETIME. A server pause between the two calls increases the sum.
         let time = "local left, t = redis.call('PTTL', KEYS[1]), redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + left";
@@ -125,9 +125,9 @@ async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
     for first in [true, true, true, false] {
         let before = now_us(&server);
         if first {
-            waiter = Some(client.wait_for("r").await.0);
+            waiter = Some(client.enqueue("r").await.0);
         } else {
-            client.ask("r", waiter.unwrap(), (3, true)).await.unwrap();
+            client.claim("r", waiter.unwrap(), (3, true)).await.unwrap();
         }
         assert!(end() >= before + life + ttl, "{before} {}", end());
         assert!(end() <= now_us(&server) + 2 * life + ttl + 1_000_000, "{}", end());
@@ -141,15 +141,15 @@ async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_keep_their_order_over_a_pause_that_outlasts_their_places() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     client.hold("r").await;
     let life = std::time::Duration::from_millis(200);
     let ask = async |claim, no| {
-        let mut request = client.call("r", claim, (no, true));
+        let mut request = client.claim_req("r", claim, (no, true));
         (request.terms.place_life, request.terms.place_margin) = (life, life / 3);
         assert!(matches!(client.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
     };
-    let waiters = [(); 6].map(|()| client.fresh());
+    let waiters = [(); 6].map(|()| client.new_id());
     for claim in waiters {
         ask(claim, 1).await;
     }
@@ -166,11 +166,11 @@ async fn waiters_keep_their_order_over_a_pause_that_outlasts_their_places() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn withdrawals_leave_nothing_in_the_queue() {
     let server = RedisServer::start();
-    let client = Client::join(&server.url()).await;
+    let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
     let mut waiters = Vec::new();
     for _ in 0..200 {
-        waiters.push(client.wait_for("r").await.0);
+        waiters.push(client.enqueue("r").await.0);
     }
     let last = waiters.remove(100);
     for waiter in waiters {
@@ -188,20 +188,20 @@ async fn a_queue_that_was_lost_takes_every_waiter_in_again() {
     // A server that is low on memory may evict either key.
     for lost in [queue(), places()] {
         let server = RedisServer::start();
-        let mut client = Client::join(&server.url()).await;
+        let mut client = Client::open(&server.url()).await;
         let (holder, _) = client.hold("r").await;
-        let ((first, no), (second, _)) = (client.wait_for("r").await, client.wait_for("r").await);
+        let ((first, no), (second, _)) = (client.enqueue("r").await, client.enqueue("r").await);
         server.query::<()>(&["DEL", &lost]);
         for claim in [second, first] {
             assert!(matches!(
-                client.ask("r", claim, (no.0 + 1, true)).await.unwrap(),
+                client.claim("r", claim, (no.0 + 1, true)).await.unwrap(),
                 ClaimReply::Queued(_)
             ));
         }
         client.release("r", holder).await.unwrap();
-        client.hear_grant(second).await;
+        client.recv_grant(second).await;
         client.release("r", second).await.unwrap();
-        client.hear_grant(first).await;
+        client.recv_grant(first).await;
         client.release("r", first).await.unwrap();
         assert!(residue(&server).is_empty());
     }

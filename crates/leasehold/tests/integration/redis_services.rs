@@ -2,8 +2,8 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use crate::support::redis_client::{self, PATIENCE};
-use crate::support::scenes::{acquire, refused};
+use crate::support::redis_client::{self, TIMEOUT};
+use crate::support::scenarios::{acquire, open_error};
 use leasehold::{Client, ErrorKind, HoldPolicy, Lock, Released};
 use leasehold_core::{ClaimReply, LeaseSpan, ReqNo};
 use leasehold_testkit::proxy::Proxy;
@@ -20,8 +20,8 @@ const SHARDED: [Restriction; 3] = [
 /// The heartbeat is longer than the test waits, so only a message or a poll finds a grant in time.
 async fn assert_hand_offs(url: &str, name: &str) {
     let clients = [Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap()];
-    let mut policy = HoldPolicy::with_ttl(PATIENCE * 30);
-    policy.longest_beat = PATIENCE * 3;
+    let mut policy = HoldPolicy::with_ttl(TIMEOUT * 30);
+    policy.longest_beat = TIMEOUT * 3;
     let kinds: [fn(&Client, &str) -> Lock; 2] = [
         |client, name| client.mutex(name).unwrap(),
         |client, name| client.semaphore(name, 3).unwrap().permits(2),
@@ -37,9 +37,9 @@ async fn assert_hand_offs(url: &str, name: &str) {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            tokio::time::timeout(PATIENCE, queued).await.unwrap();
+            tokio::time::timeout(TIMEOUT, queued).await.unwrap();
             assert_eq!(holder.release().await.unwrap(), Released::Released);
-            holder = tokio::time::timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap();
+            holder = tokio::time::timeout(TIMEOUT, waiter).await.unwrap().unwrap().unwrap();
             assert!(holder.token() > token, "{url}: {} after {token}", holder.token());
         }
         holder.release().await.unwrap();
@@ -51,7 +51,7 @@ async fn a_sharded_endpoint_names_a_url_that_works() {
     for restriction in SHARDED {
         let service = RedisService::start(restriction);
 
-        let (kind, message) = refused(&service.url()).await;
+        let (kind, message) = open_error(&service.url()).await;
 
         let url = format!("{}?prefix={{leasehold}}:", service.url());
         assert_eq!(kind, ErrorKind::Unsupported, "{message}");
@@ -71,7 +71,7 @@ async fn a_stale_counter_does_not_hide_a_second_shard() {
         shard.query::<()>(&["SET", "leasehold:\u{1}token", "1700000000000000"]);
     }
 
-    let (_, message) = refused(&service.url()).await;
+    let (_, message) = open_error(&service.url()).await;
 
     assert!(message.contains("fencing tokens would decrease"), "{message}");
 }
@@ -80,7 +80,7 @@ async fn a_stale_counter_does_not_hide_a_second_shard() {
 async fn a_proxy_that_ignores_hash_tags_is_rejected() {
     let service = RedisService::start(Restriction::FirstKeyRouting { has_hash_tags: false });
 
-    let (_, message) = refused(&format!("{}?prefix={{app}}:", service.url())).await;
+    let (_, message) = open_error(&format!("{}?prefix={{app}}:", service.url())).await;
 
     assert!(message.contains("ignores the hash tag"), "{message}");
 }
@@ -129,7 +129,7 @@ async fn an_unannounced_immediate_release_changes_nothing() {
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unsupported, false));
     let message = error.to_string();
     assert!(message.contains(REJECTION) && message.contains("without --now"), "{message}");
-    assert!(client.claimed("a", holder.claim()).unwrap().renew(PATIENCE).await.unwrap().is_some());
+    assert!(client.claimed("a", holder.claim()).unwrap().renew(TIMEOUT).await.unwrap().is_some());
     assert_eq!(client.revoke("a", false).await.unwrap(), 1);
 }
 
@@ -137,7 +137,7 @@ async fn an_unannounced_immediate_release_changes_nothing() {
 async fn an_unknown_error_is_shown_in_the_server_s_words() {
     let service = RedisService::start(Restriction::NotInScripts("TIME"));
 
-    let (_, message) = refused(&service.url()).await;
+    let (_, message) = open_error(&service.url()).await;
 
     assert!(message.contains(REJECTION), "{message}");
 }
@@ -146,7 +146,7 @@ async fn an_unknown_error_is_shown_in_the_server_s_words() {
 async fn a_proxy_that_closes_on_hello_is_named() {
     let service = RedisService::start(Restriction::ClosesOnKeyless);
 
-    let (kind, message) = refused(&service.url()).await;
+    let (kind, message) = open_error(&service.url()).await;
 
     assert_eq!(kind, ErrorKind::Unsupported);
     assert!(message.contains("twemproxy") && !message.contains("TLS"), "{message}");
@@ -172,12 +172,12 @@ async fn every_script_runs_on_lua_5_4() {
     assert_hand_offs(&services[0].url(), "a").await;
     for url in [services[0].url(), format!("redlock://{hosts}?prefix=quorum:")] {
         let client = Client::connect(&url).await.unwrap();
-        let lock = client.mutex("b").unwrap().ttl(PATIENCE).lock_delay(Duration::from_secs(1));
+        let lock = client.mutex("b").unwrap().ttl(TIMEOUT).lock_delay(Duration::from_secs(1));
         let detached = lock.acquire().await.unwrap().detach().await.unwrap();
         let claimed = client.claimed("b", detached.claim).unwrap();
-        assert!(claimed.renew(PATIENCE).await.unwrap().is_some());
+        assert!(claimed.renew(TIMEOUT).await.unwrap().is_some());
         assert_eq!(client.list().await.unwrap().len(), 1);
-        assert_eq!(claimed.release_abandoned(PATIENCE).await.unwrap(), Released::Released);
+        assert_eq!(claimed.release_abandoned(TIMEOUT).await.unwrap(), Released::Released);
         assert!(client.reopen("b").await.unwrap());
         client.shutdown().await;
     }
@@ -190,19 +190,19 @@ async fn every_script_runs_on_lua_5_4() {
 #[tokio::test]
 async fn lua_5_4_compares_request_numbers_as_numbers() {
     let service = RedisService::start(Restriction::Lua54);
-    let first = redis_client::Client::join(&service.url()).await;
-    let mut second = redis_client::Client::join(&service.url()).await;
+    let first = redis_client::Client::open(&service.url()).await;
+    let mut second = redis_client::Client::open(&service.url()).await;
     let (holder, _) = first.hold("a").await;
-    let (waiter, _) = second.wait_for("a").await;
+    let (waiter, _) = second.enqueue("a").await;
 
     for number in [9, 10] {
-        second.ask("a", waiter, (number, true)).await.unwrap();
+        second.claim("a", waiter, (number, true)).await.unwrap();
     }
     let renewal = leasehold::engine::Operation::Renew { detached: false, tokens: 3 };
     first.engine.renew(first.request("a", holder, renewal)).await.unwrap();
     first.release("a", holder).await.unwrap();
 
-    assert_eq!(second.hear_grant(waiter).await.bound, LeaseSpan::FromClaim(ReqNo(10)));
-    let again = second.ask("a", waiter, (11, true)).await.unwrap();
+    assert_eq!(second.recv_grant(waiter).await.bound, LeaseSpan::FromClaim(ReqNo(10)));
+    let again = second.claim("a", waiter, (11, true)).await.unwrap();
     assert!(matches!(again, ClaimReply::Granted(_)), "{again:?}");
 }

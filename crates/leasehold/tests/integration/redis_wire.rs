@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use crate::support::redis_client::{Client, PLAIN, eventually, lasting, name};
+use crate::support::redis_client::{Client, NO_COOLDOWN, eventually, long_terms, name};
 use leasehold::ClaimId;
 use leasehold::engine::Operation;
 use leasehold_core::{ClaimOptions, ReleaseReply, RenewReply, ReqNo};
@@ -76,7 +76,7 @@ fn space() -> Space {
 
 fn ask(claim_id: ClaimId) -> Call {
     let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
-    claim(space().keys(&name("r")), claim_id, lasting(), ask)
+    claim(space().keys(&name("r")), claim_id, long_terms(), ask)
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn the_next_holder_is_written_to_before_the_releaser() {
         )
         .unwrap();
     }
-    releaser.call(&release(space().keys(&name("r")), releaser.claim(1), PLAIN));
+    releaser.call(&release(space().keys(&name("r")), releaser.claim(1), NO_COOLDOWN));
     releaser.is_written_to();
     next.is_written_to();
     let mut events =
@@ -179,7 +179,7 @@ async fn a_renewal_finds_queue_and_counter_whatever_the_name_and_prefix() {
         let url =
             format!("{}?prefix={}", server.url(), prefix.replace('{', "%7B").replace('}', "%7D"));
         let space = Space::new(prefix).unwrap();
-        let (one, mut other) = (Client::join(&url).await, Client::join(&url).await);
+        let (one, mut other) = (Client::open(&url).await, Client::open(&url).await);
         for text in ["order:123:pay", "{a}b", "b{a}", "a}", "{leasehold:a}", "a{}b{c}", "ключ"]
         {
             let about = format!("{prefix:?} and {text:?}");
@@ -197,7 +197,7 @@ async fn a_renewal_finds_queue_and_counter_whatever_the_name_and_prefix() {
                 block.first > token && block.count == 3 && !alone.others_wait,
                 "{about}: {alone:?}"
             );
-            let (waiter, _) = other.wait_for(text).await;
+            let (waiter, _) = other.enqueue(text).await;
             let RenewReply::Renewed(watched) = renew(holder, 0).await else {
                 panic!("{about}: the lock must still be held")
             };
@@ -205,7 +205,7 @@ async fn a_renewal_finds_queue_and_counter_whatever_the_name_and_prefix() {
             // If a hold expires while others wait, the first waiter is granted.
             server.query::<()>(&["DEL", &space.lock(&name(text))]);
             assert_eq!(renew(holder, 0).await, RenewReply::Lost, "{about}");
-            assert!(other.hear_grant(waiter).await.token > block.first, "{about}");
+            assert!(other.recv_grant(waiter).await.token > block.first, "{about}");
             assert_eq!(
                 other.release(text, waiter).await.unwrap(),
                 ReleaseReply::Released,

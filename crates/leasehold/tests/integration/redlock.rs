@@ -1,8 +1,8 @@
 //! Redlock: misconfigurations, and the guarantees while some of the servers fail.
 #![cfg(feature = "redis")]
 
-use crate::support::redis::{RedisServer, count, requests};
-use crate::support::redis_client::{eventually, lasting, name};
+use crate::support::redis::{RedisServer, call_counts, count};
+use crate::support::redis_client::{eventually, long_terms, name};
 use crate::support::redlock::Servers;
 use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
 use leasehold::engines::redis::quorum::RedlockEngine;
@@ -161,9 +161,9 @@ async fn a_waiter_whose_server_is_free_does_not_hurry_while_the_others_are_held(
     let at = queue_of(&servers, "a").unwrap();
     servers.0[at].query::<()>(&["DEL", "leasehold:a"]);
     let other = &servers.0[(at + 1) % 3];
-    let before = count(&requests(other), "evalsha");
+    let before = count(&call_counts(other), "evalsha");
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let sent = count(&requests(other), "evalsha") - before;
+    let sent = count(&call_counts(other), "evalsha") - before;
     assert!(sent < 50, "{sent} requests in 5 s, with a heartbeat every 2 s");
     assert!(!waiting.is_finished() && holder.state() == GuardState::Held, "one is not a majority");
     holder.release().await.unwrap();
@@ -319,7 +319,7 @@ async fn permits_are_refused_with_the_reason() {
         Context { client: world.random(), world, about, events: EventSender::new(|_| {}) };
     let engine = RedlockEngine::connect(&servers.url(SHORT), context).await.unwrap();
     let ask = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
-    let request = Request::new(name("a"), ClaimId::new(1, 1), lasting(), Operation::Claim(ask));
+    let request = Request::new(name("a"), ClaimId::new(1, 1), long_terms(), Operation::Claim(ask));
     let reply = engine.send(Request { want: Want::new(1, 4).unwrap(), ..request });
     let Some(Reply::Claim(Err(error))) = reply else { panic!("{reply:?}") };
     assert_eq!(error.kind(), ErrorKind::Unsupported);
@@ -340,8 +340,9 @@ async fn an_uncontended_cycle_is_two_requests_to_each_server() {
     let servers = Servers::start(3);
     let lock = connect_for_long(&servers).await.mutex("a").unwrap();
     drop(lock.acquire().await.unwrap().release().await);
-    let scripts =
-        || servers.0.iter().map(|server| count(&requests(server), "evalsha")).collect::<Vec<u64>>();
+    let scripts = || {
+        servers.0.iter().map(|server| count(&call_counts(server), "evalsha")).collect::<Vec<u64>>()
+    };
     // The client's registry is written in the background, at most once per second.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let (before, begun) = (scripts(), Instant::now());

@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redlock::Servers;
-use crate::support::scenes::until;
+use crate::support::scenarios::until;
 use leasehold::{Client, GuardState};
 use std::time::Duration;
 

@@ -11,17 +11,17 @@ use leasehold::{
 use std::time::Duration;
 
 /// Long enough that no lease expires during a test.
-const HOUR: Duration = Duration::from_secs(3600);
+const LONG_TTL: Duration = Duration::from_secs(3600);
 
-fn store() -> (tempfile::TempDir, String) {
+fn temp_sqlite_url() -> (tempfile::TempDir, String) {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("sqlite:{}", folder.path().join("locks.db").display());
     (folder, url)
 }
 
 #[tokio::test]
-async fn labels_cooldowns_and_sets_of_any_kind() {
-    let (_folder, url) = store();
+async fn mixed_lock_set_supports_labels_and_cooldowns() {
+    let (_folder, url) = temp_sqlite_url();
     let client = Client::connect(&url).await.unwrap();
     let mutex = client.mutex("a").unwrap().label("import");
     let reader = client.rw_lock("b").unwrap().read();
@@ -30,7 +30,7 @@ async fn labels_cooldowns_and_sets_of_any_kind() {
 
     let holder = client.inspect("a").await.unwrap().holders.remove(0);
     assert_eq!(holder.about.unwrap().label.as_deref(), Some("import"));
-    guards.guards()[0].set_min_hold(HOUR).unwrap();
+    guards.guards()[0].set_min_hold(LONG_TTL).unwrap();
     assert_eq!(guards.release().await.unwrap(), [Released::Released; 2]);
     assert!(mutex.try_acquire().await.unwrap().is_none());
     assert_eq!(client.inspect("a").await.unwrap().holders[0].state, ClaimState::Cooldown);
@@ -39,15 +39,16 @@ async fn labels_cooldowns_and_sets_of_any_kind() {
 
 #[tokio::test]
 async fn detached_holds_are_resumed_and_released() {
-    let (_folder, url) = store();
+    let (_folder, url) = temp_sqlite_url();
     let (first, second) =
         (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
     let detach = async || {
-        first.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap().detach().await.unwrap()
+        first.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap().detach().await.unwrap()
     };
 
     let detached = detach().await;
-    let guard = second.claimed("a", detached.claim).unwrap().resume(HOUR).await.unwrap().unwrap();
+    let guard =
+        second.claimed("a", detached.claim).unwrap().resume(LONG_TTL).await.unwrap().unwrap();
     assert_eq!(guard.token(), detached.token);
     assert_eq!(guard.release().await.unwrap(), Released::Released);
 
@@ -58,10 +59,10 @@ async fn detached_holds_are_resumed_and_released() {
 }
 
 #[tokio::test]
-async fn a_read_only_client_surveys_locks_and_notices() {
-    let (_folder, url) = store();
+async fn read_only_client_sees_locks_and_notices() {
+    let (_folder, url) = temp_sqlite_url();
     let client = Client::connect(&url).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
     let _posted = client.post(Notice::Inside(guard.claim())).await.unwrap();
     let monitor = Client::builder().read_only(true).connect(&url).await.unwrap();
 
@@ -70,17 +71,17 @@ async fn a_read_only_client_surveys_locks_and_notices() {
     assert_eq!((locks.len(), notices[0].0), (1, Notice::Inside(guard.claim())));
     let error = monitor.mutex("b").unwrap().acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
-    let _others = [Notice::Revoked, Notice::Abandoned, Notice::Lost].map(|of| of(guard.claim()));
+    let _others = [Notice::Revoked, Notice::Abandoned, Notice::Lost].map(|new| new(guard.claim()));
 }
 
 #[test]
-fn the_blocking_api_has_labels_and_cooldowns() {
-    let (_folder, url) = store();
+fn blocking_api_supports_labels_and_cooldowns() {
+    let (_folder, url) = temp_sqlite_url();
     let client = blocking::Client::connect(&url).unwrap();
     let lock = client.mutex("a").unwrap().label("import");
 
     let guard = lock.acquire().unwrap();
-    guard.set_min_hold(HOUR).unwrap();
+    guard.set_min_hold(LONG_TTL).unwrap();
     guard.release().unwrap();
 
     assert!(lock.try_acquire().unwrap().is_none());

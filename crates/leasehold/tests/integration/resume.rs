@@ -1,6 +1,6 @@
 //! A detached hold that another client resumes as a guard.
 
-use crate::support::scenes::until;
+use crate::support::scenarios::until;
 use leasehold::{ClaimState, Claimed, Client, ErrorKind, Guard, LostWhy, Released};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 #![cfg(feature = "tls")]
 
 use crate::support::redis::RedisServer;
-use crate::support::scenes::{acquire, refused};
+use crate::support::scenarios::{acquire, open_error};
 use leasehold::{Client, ErrorKind};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::mysql::MysqlServer;
@@ -50,14 +50,15 @@ async fn serves_those_who_can_verify_it(url: &str) {
     let without_authority = url.split_once(['?', '&']).unwrap().0;
     let under_another_name = url.replace("localhost", "127.0.0.1");
     for url in [without_authority, &under_another_name] {
-        let (kind, message) = refused(url).await;
+        let (kind, message) = open_error(url).await;
         assert!(
             kind == ErrorKind::Config && message.contains("certificate"),
             "{url}: {kind:?}: {message}"
         );
     }
 
-    let (kind, message) = refused(&format!("{without_authority}?ssl_check_hostname=false")).await;
+    let (kind, message) =
+        open_error(&format!("{without_authority}?ssl_check_hostname=false")).await;
     assert!(kind == ErrorKind::Config && message.contains("certificate"), "{message}");
     let unknown = without_authority.replace("localhost", "127.0.0.1");
     for url in [
@@ -114,7 +115,7 @@ async fn redis_with_a_self_signed_certificate_for_another_name_needs_an_opt_out(
         acquire(&client, "a").await.release().await.unwrap();
     }
     for rest in ["?ssl_cert_reqs=required", "?ssl_check_hostname=false", &format!("?ca={ca}")] {
-        assert_eq!(refused(&format!("{url}{rest}")).await.0, ErrorKind::Config, "{rest}");
+        assert_eq!(open_error(&format!("{url}{rest}")).await.0, ErrorKind::Config, "{rest}");
     }
     #[cfg(feature = "diagnose")]
     {
@@ -131,12 +132,12 @@ async fn redis_that_asks_for_a_certificate() {
         ["ca.crt", "server.crt", "server.key"].map(|file| certificates.path(file));
     let url = format!("rediss://localhost:{port}?ca={ca}");
 
-    let (_, message) = refused(&url).await;
+    let (_, message) = open_error(&url).await;
 
     assert!(message.contains("add ?cert=FILE&key=FILE"), "{message}");
     let client = Client::connect(&format!("{url}&cert={certificate}&key={key}")).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
-    let (_, message) = refused(&format!("redis://localhost:{port}")).await;
+    let (_, message) = open_error(&format!("redis://localhost:{port}")).await;
     assert!(message.contains("write rediss://"), "{message}");
     drop(server);
 }
@@ -161,7 +162,7 @@ async fn a_certificate_that_may_sign_no_others_vouches_for_itself_only() {
     };
 
     let (_forged, url) = serve("forged");
-    let (kind, message) = refused(&url).await;
+    let (kind, message) = open_error(&url).await;
     assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
     let (_pinned, url) = serve("pin");
     let client = Client::connect(&url).await.unwrap();
@@ -242,7 +243,7 @@ async fn postgres_with_the_modes_of_its_own_client() {
         let place = format!("{host}:{}/postgres", server.port());
         format!("postgres://app:right@{place}?sslrootcert={ca}&{options}")
     };
-    let (kind, message) = refused(&url("127.0.0.1", "sslmode=verify-full")).await;
+    let (kind, message) = open_error(&url("127.0.0.1", "sslmode=verify-full")).await;
     assert!(
         kind == ErrorKind::Config
             && message.contains("is for another host")
@@ -259,7 +260,7 @@ async fn postgres_with_the_modes_of_its_own_client() {
 
     server.query(&format!("ALTER SYSTEM SET ssl_ca_file = '{ca}'"));
     server.prepend_hba_rule("hostssl all app 127.0.0.1/32 cert");
-    let (_, message) = refused(&url("localhost", "sslmode=verify-full")).await;
+    let (_, message) = open_error(&url("localhost", "sslmode=verify-full")).await;
     assert!(message.contains("add sslcert=FILE&sslkey=FILE"), "{message}");
 }
 
@@ -299,11 +300,11 @@ async fn mysql_over_tls() {
 
     // The certificate that MySQL generates for itself matches no host.
     let place = format!("127.0.0.1:{}/app", server.port());
-    let (_, message) = refused(&format!("mysql://root@{place}?ssl-mode=REQUIRED&ca={ca}")).await;
+    let (_, message) = open_error(&format!("mysql://root@{place}?ssl-mode=REQUIRED&ca={ca}")).await;
     assert!(message.contains("ssl-mode=VERIFY_CA"), "{message}");
     let url = format!("mysql://safe@{place}?ssl-mode=VERIFY_CA&ssl-ca={ca}");
     server.query("CREATE USER safe REQUIRE X509; GRANT ALL ON app.* TO safe");
-    let (kind, message) = refused(&url).await;
+    let (kind, message) = open_error(&url).await;
     assert!(kind == ErrorKind::Permission && message.contains("refuses this user"), "{message}");
     let client = Client::connect(&format!("{url}&ssl-cert={certificate}&ssl-key={key}")).await;
     acquire(&client.unwrap(), "a").await.release().await.unwrap();
@@ -314,7 +315,7 @@ async fn mysql_over_tls() {
         let client = Client::connect(&format!("{url}user=root")).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
-    let (_, message) = refused(&format!("mysql://root@{place}")).await;
+    let (_, message) = open_error(&format!("mysql://root@{place}")).await;
     assert!(message.contains("over TLS only") && message.contains("mysql+tls://"), "{message}");
 }
 
@@ -326,7 +327,7 @@ async fn etcd_over_tls() {
     let ca = certificates.path("ca.crt");
     serves_those_who_can_verify_it(&format!("etcd+tls://localhost:{port}?ca={ca}")).await;
 
-    let (_, message) = refused(&format!("etcd+tls://127.0.0.1:{}?ca={ca}", server.port())).await;
+    let (_, message) = open_error(&format!("etcd+tls://127.0.0.1:{}?ca={ca}", server.port())).await;
     assert!(message.contains("takes no TLS there, write etcd://"), "{message}");
 }
 
@@ -349,7 +350,7 @@ async fn zookeeper_over_tls() {
     serves_those_who_can_verify_it(&format!("zookeeper+tls://localhost:{port}?ca={ca}")).await;
 
     let plain = server.url().replace("zookeeper://", "zookeeper+tls://");
-    let (_, message) = refused(&format!("{plain}?ca={ca}")).await;
+    let (_, message) = open_error(&format!("{plain}?ca={ca}")).await;
     assert!(message.contains("takes no TLS there, write zookeeper://"), "{message}");
 }
 

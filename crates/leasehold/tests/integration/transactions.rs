@@ -1,6 +1,6 @@
 //! A transaction fails if the lock was lost, and delays the lock's next holder until it ends.
 
-use crate::support::scenes::acquire;
+use crate::support::scenarios::acquire;
 use leasehold::{Client, ErrorKind, Guard, TransactionCheck};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;

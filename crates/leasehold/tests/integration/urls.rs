@@ -1,6 +1,6 @@
 //! The URL forms of each store's clients and frameworks, which must all reach the same locks.
 
-use crate::support::scenes::acquire;
+use crate::support::scenarios::acquire;
 use leasehold::Client;
 
 /// `PORT` in a URL is replaced by `port`.

@@ -1,7 +1,7 @@
 //! ZooKeeper with wrong passwords, broken connections, lost leaders and expired sessions.
 #![cfg(feature = "zookeeper")]
 
-use crate::support::scenes::{self, TTL, acquire, refused};
+use crate::support::scenarios::{self, TTL, acquire, open_error};
 use leasehold::{Client, ErrorKind, GuardState};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::zookeeper::ZookeeperServer;
@@ -22,20 +22,20 @@ async fn a_refused_client_is_told_what_to_change() {
     acquire(&client, "a").await.release().await.unwrap();
 
     for url in [as_user("app:wrong"), server.url()] {
-        let (kind, message) = refused(&url).await;
+        let (kind, message) = open_error(&url).await;
         assert!(
             kind == ErrorKind::Permission && message.contains("lacks the permissions cdrw"),
             "{message}"
         );
     }
-    let nobody = refused("zookeeper://127.0.0.1:1").await;
+    let nobody = open_error("zookeeper://127.0.0.1:1").await;
     let told = "zookeeper: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
     for (options, reason) in [
         ("tls=preferred", "tls is on or off"),
         ("ca=/nowhere", "ca needs TLS: write zookeeper+tls://"),
     ] {
-        let (kind, message) = refused(&format!("{}?{options}", as_user("app:hunter2"))).await;
+        let (kind, message) = open_error(&format!("{}?{options}", as_user("app:hunter2"))).await;
         assert!(
             kind == ErrorKind::Config && message.contains(reason) && !message.contains("hunter2"),
             "{message}"
@@ -75,7 +75,7 @@ async fn a_removed_node_never_lets_a_second_holder_in() {
 #[tokio::test]
 async fn a_record_of_a_newer_version_is_left_alone() {
     let (server, node) = (ZookeeperServer::start(), "/leasehold/a");
-    scenes::meet_a_newer_record(
+    scenarios::keep_newer_record(
         &server.url(),
         |text| server.write(node, text),
         || server.data(node),
@@ -87,7 +87,7 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = ZookeeperServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::take_turns(&format!("zookeeper://127.0.0.1:{}", proxy.port()), || {
+    scenarios::take_turns(&format!("zookeeper://127.0.0.1:{}", proxy.port()), || {
         proxy.reset_connections()
     });
 }
@@ -96,7 +96,7 @@ fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = ZookeeperServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_holder(
+    scenarios::isolate_holder(
         &server.url(),
         &format!("zookeeper://127.0.0.1:{}", proxy.port()),
         &proxy,
@@ -107,7 +107,7 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = ZookeeperServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenes::lose_a_renewal(
+    scenarios::lose_reply(
         &server.url(),
         &format!("zookeeper://127.0.0.1:{}", proxy.port()),
         &proxy,
@@ -118,7 +118,7 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_outlives_its_session_and_a_restart_of_the_server() {
     let mut server = ZookeeperServer::start_with("maxSessionTimeout=1000");
-    scenes::outlive_a_restart(&server.url(), async || {
+    scenarios::survive_restart(&server.url(), async || {
         // All sessions expire during the pause and while the server is down.
         server.signal(Signal::STOP);
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -131,7 +131,7 @@ async fn a_hold_outlives_its_session_and_a_restart_of_the_server() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = ZookeeperServer::start();
-    scenes::freeze(&server.url(), |signal| server.signal(signal)).await;
+    scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }
 
 #[tokio::test]
@@ -154,9 +154,9 @@ fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
         .replace(",zookeeper://", ",");
     let leader =
         || servers.iter().position(|server| server.status().contains("Mode: leader")).unwrap();
-    scenes::take_turns(
+    scenarios::take_turns(
         &url,
-        scenes::freeze_the_leader(leader, |server, signal| servers[server].signal(signal)),
+        scenarios::freeze_leader(leader, |server, signal| servers[server].signal(signal)),
     );
 }
 
@@ -169,7 +169,7 @@ async fn a_holder_gets_one_of_few_connections_back_before_others_do() {
     let holder = Client::connect(&url).await.unwrap();
     let guard = acquire(&holder, "a").await;
     let others = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
-    let (kind, message) = refused(&url).await;
+    let (kind, message) = open_error(&url).await;
     assert!(kind == ErrorKind::Unavailable && message.contains("maxClientCnxns"), "{message}");
 
     let newcomer = tokio::spawn(async move {

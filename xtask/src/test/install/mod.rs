@@ -7,23 +7,23 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-const WAY_MAX: Duration = Duration::from_secs(60 * 60);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// An installation method: its name, and a script that runs in an empty directory. `$SOURCE` is the
 /// checkout's URL, from which Cargo takes the last commit.
-type Way = (&'static str, &'static str);
+type Method = (&'static str, &'static str);
 
 /// The only method that compiles nothing.
-pub const WHEEL: Way = ("pip install", include_str!("pip.sh"));
+pub const WHEEL: Method = ("pip install", include_str!("pip.sh"));
 
 /// These methods recompile our crates, but reuse most dependencies.
-pub const FROM_GIT: [Way; 2] = [
+pub const FROM_GIT: [Method; 2] = [
     ("cargo install --git", include_str!("program.sh")),
     ("cargo add --git", include_str!("library.sh")),
 ];
 
 /// Except for the wheel, these methods also recompile the dependencies.
-pub const PACKAGES: [Way; 3] = [
+pub const PACKAGES: [Method; 3] = [
     WHEEL,
     ("cargo package", include_str!("packages.sh")),
     ("pip install git", include_str!("pip_git.sh")),
@@ -33,30 +33,30 @@ pub const PACKAGES: [Way; 3] = [
 ///
 /// # Errors
 /// Fails on an I/O error, or if the wheel cannot be packed.
-pub fn check(root: &Path, place: &Path, ways: &[Way]) -> io::Result<Vec<Check>> {
-    let place = place.join("install");
+pub fn check(root: &Path, temp_dir: &Path, methods: &[Method]) -> io::Result<Vec<Check>> {
+    let home = temp_dir.join("install");
     let target = tree::target(root);
-    if ways.contains(&WHEEL) {
+    if methods.contains(&WHEEL) {
         let platform = format!("linux_{}", std::env::consts::ARCH);
-        python::pack(root, &tree::program(root), &platform, &place.join("wheels"))?;
+        python::pack(root, &tree::debug_cli(root), &platform, &home.join("wheels"))?;
     }
     let mut checks = Vec::new();
-    for &(way, script) in ways {
-        let folder = place.join(way.replace(' ', "-"));
+    for &(name, script) in methods {
+        let folder = home.join(name.replace(' ', "-"));
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("bash");
-        command.args(["-euc", script]).current_dir(&folder).envs(docs::homes());
-        command.env("HOME", &place).env("TMPDIR", &place);
-        processes::build_aside(&mut command, &target);
+        command.args(["-euc", script]).current_dir(&folder).envs(docs::toolchain_homes());
+        command.env("HOME", &home).env("TMPDIR", &home);
+        processes::isolate_build_output(&mut command, &target);
         command.env("CHECKOUT", root).env("SOURCE", format!("file://{}", root.display()));
         command.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME");
-        let (outcome, left) = processes::run(&mut command, WAY_MAX, &place)?;
-        let wrong = if outcome.success() {
-            left.first().map(|process| format!("left {} running", process.what))
+        let (outcome, leaked) = processes::run(&mut command, INSTALL_TIMEOUT, &home)?;
+        let failure = if outcome.success() {
+            leaked.first().map(|process| format!("left {} running", process.command))
         } else {
             Some(format!("failed with {:?}{}", outcome.status, outcome.tail()))
         };
-        checks.push(Check { what: way.into(), wrong });
+        checks.push(Check { name: name.into(), failure });
     }
     Ok(checks)
 }

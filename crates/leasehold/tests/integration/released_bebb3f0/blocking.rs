@@ -1,15 +1,15 @@
 //! The blocking API for semaphores, read-write locks, lock sets and elections.
 
-use crate::released_bebb3f0::{HOUR, LONG};
+use crate::released_bebb3f0::{LONG_TTL, TIMEOUT};
 use leasehold::Released;
 use leasehold::blocking::{
     Client, Election, Guard, GuardSet, LeaderChanges, Lock, LockSet, RwLock,
 };
 
 #[test]
-fn a_semaphore() {
+fn semaphore_limits_permits_and_can_be_resized() {
     let client = Client::connect("memory:").unwrap();
-    let semaphore: Lock = client.semaphore("a", 3).unwrap().ttl(HOUR);
+    let semaphore: Lock = client.semaphore("a", 3).unwrap().ttl(LONG_TTL);
 
     let guard = semaphore.acquire_many(2).unwrap();
 
@@ -19,11 +19,11 @@ fn a_semaphore() {
 }
 
 #[test]
-fn readers_and_a_writer() {
+fn writer_excludes_readers_until_it_downgrades() {
     let client = Client::connect("memory:").unwrap();
     let lock: RwLock = client.rw_lock("a").unwrap();
 
-    let writer = lock.write().ttl(HOUR).acquire().unwrap();
+    let writer = lock.write().ttl(LONG_TTL).acquire().unwrap();
 
     assert!(lock.read().try_acquire().unwrap().is_none());
     writer.downgrade().unwrap();
@@ -31,25 +31,25 @@ fn readers_and_a_writer() {
 }
 
 #[test]
-fn a_set_of_locks() {
+fn lock_set_acquires_and_releases_all_locks() {
     let client = Client::connect("memory:").unwrap();
-    let set: LockSet = client.lock_all(["b", "a"]).unwrap().with(|lock| lock.ttl(HOUR));
+    let set: LockSet = client.lock_all(["b", "a"]).unwrap().with(|lock| lock.ttl(LONG_TTL));
 
     let held: GuardSet = set.acquire().unwrap();
 
     let guards: Vec<Guard> = held.guards();
     assert_eq!((guards.len(), guards[0].resource().as_str()), (2, "a"));
     drop(guards);
-    held.check(HOUR / 2).unwrap();
+    held.check(LONG_TTL / 2).unwrap();
     assert!(set.try_acquire().unwrap().is_none());
     assert_eq!(held.release().unwrap(), vec![Released::Released; 2]);
-    assert!(set.acquire_timeout(LONG).unwrap().is_some());
+    assert!(set.acquire_timeout(TIMEOUT).unwrap().is_some());
 }
 
 #[test]
-fn an_election() {
+fn election_reports_its_leader() {
     let client = Client::connect("memory:").unwrap();
-    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(HOUR));
+    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(LONG_TTL));
     let mut changes: LeaderChanges = election.changes();
     assert_eq!(changes.next().unwrap().unwrap(), None);
 
@@ -60,9 +60,9 @@ fn an_election() {
 }
 
 #[test]
-fn a_client_waits_for_a_change_and_reopens_a_lock() {
+fn client_waits_for_change_and_reopens_lock() {
     let client = Client::connect("memory:").unwrap();
-    let lock = client.mutex("a").unwrap().min_hold(HOUR);
+    let lock = client.mutex("a").unwrap().min_hold(LONG_TTL);
     let free = client.inspect("a").unwrap();
 
     lock.acquire().unwrap().release().unwrap();

@@ -1,6 +1,6 @@
 //! The API for engine authors: the methods and conformance suites for permits and watches.
 
-use crate::released_bebb3f0::{HOUR, LONG};
+use crate::released_bebb3f0::{LONG_TTL, TIMEOUT};
 use leasehold::conformance::{Pending, SUITES, Store, permits, readers};
 use leasehold::engine::{
     Answer, Capabilities, Context, Engine, EventSender, Inspection, Reach, Reply, Request,
@@ -69,26 +69,26 @@ impl Engine for OwnEngine {
 }
 
 #[tokio::test]
-async fn an_engine_of_ones_own() {
+async fn custom_engine_can_watch_resize_and_warn() {
     let store = MemoryStore::new();
     let open = |context| async move { Ok(OwnEngine::open(&store, context)) };
     let client = Client::builder().connect_with(open).await.unwrap();
     let free = client.inspect("a").await.unwrap();
 
-    let _guard = client.semaphore("a", 2).unwrap().ttl(HOUR).acquire().await.unwrap();
+    let _guard = client.semaphore("a", 2).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
 
-    let held = timeout(LONG, client.changed("a", &free)).await.unwrap().unwrap();
+    let held = timeout(TIMEOUT, client.changed("a", &free)).await.unwrap().unwrap();
     assert_eq!((held.holders.len(), held.permits), (1, Some(2)));
     assert_eq!(client.resize("a", 3).await.unwrap(), Some(2));
     assert_eq!(client.warnings(), ["it forgets"]);
 }
 
 #[test]
-fn what_an_engine_tells() {
-    let mut own = Capabilities::new("own", Reach::Network);
-    assert_eq!(own.longest_beat, HoldPolicy::LONGEST_BEAT);
-    own.longest_beat = Duration::from_secs(10);
-    assert_ne!(own, Capabilities::new("own", Reach::Network));
+fn engine_can_report_heartbeat_limit_and_capacity() {
+    let mut custom = Capabilities::new("own", Reach::Network);
+    assert_eq!(custom.longest_beat, HoldPolicy::LONGEST_BEAT);
+    custom.longest_beat = Duration::from_secs(10);
+    assert_ne!(custom, Capabilities::new("own", Reach::Network));
 
     EventSender::new(|_| panic!("a capacity is not an event")).capacity(ClaimId::new(7, 1), 2);
 }
@@ -106,7 +106,7 @@ impl Store for Fixture {
     }
 
     fn patience(&self) -> Duration {
-        LONG
+        TIMEOUT
     }
 
     fn residue<'a>(&'a self, _: &'a ResourceName) -> Pending<'a, Vec<String>> {
@@ -124,7 +124,7 @@ macro_rules! are_listed {
 }
 
 #[tokio::test]
-async fn the_suites() {
+async fn permit_and_reader_suites_are_listed() {
     let fixture = Fixture(MemoryStore::new(), World::with_thread("released suites").unwrap());
 
     are_listed!(&fixture, permits:

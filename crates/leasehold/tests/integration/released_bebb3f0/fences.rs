@@ -9,7 +9,7 @@ fn fence(token: u64) -> Fence {
 }
 
 #[tokio::test]
-async fn as_text() {
+async fn fence_round_trips_through_text() {
     let client = Client::connect("memory:").await.unwrap();
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(guard.fence(), Fence { token: guard.token(), claim: guard.claim() });
@@ -21,7 +21,7 @@ async fn as_text() {
 }
 
 #[test]
-fn in_sql() {
+fn sql_fence_rejects_stale_token() {
     let database = rusqlite::Connection::open_in_memory().unwrap();
     let write = |token: u64| {
         let SqlFence { create_table, sql, resource, token, claim, .. } = fence(token).sql("a");
@@ -38,12 +38,12 @@ fn in_sql() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn in_redis() {
+fn redis_fence_rejects_stale_token() {
     let server = RedisServer::start();
     let write = |token: u64| {
         let RedisFence { script, value_key, fence_key, token, claim, .. } = fence(token).redis("a");
-        let words: [&str; 8] = ["EVAL", script, "2", &value_key, &fence_key, &token, &claim, "x"];
-        server.try_query::<String>(&words).is_ok()
+        let args: [&str; 8] = ["EVAL", script, "2", &value_key, &fence_key, &token, &claim, "x"];
+        server.try_query::<String>(&args).is_ok()
     };
 
     assert_eq!([2, 1, 2, 3].map(write), [true, false, true, true]);
@@ -51,7 +51,7 @@ fn in_redis() {
 }
 
 #[tokio::test]
-async fn in_a_service() {
+async fn checker_rejects_stale_token() {
     for checker in [Checker::new(), Checker::default()] {
         let write: FencedWrite = checker.enter("a", fence(2)).await.unwrap();
         drop(write);

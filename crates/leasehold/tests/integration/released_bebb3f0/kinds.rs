@@ -1,6 +1,6 @@
 //! Semaphores, read-write locks, lock sets and elections.
 
-use crate::released_bebb3f0::{HOUR, LONG};
+use crate::released_bebb3f0::{LONG_TTL, TIMEOUT};
 use leasehold::{
     Client, Election, ErrorKind, Guard, GuardSet, LeaderChanges, Lock, LockSet, Mutex, Observed,
     Observer, Released, RwLock, What,
@@ -18,17 +18,17 @@ async fn is_free(lock: &Lock) -> bool {
 }
 
 #[tokio::test]
-async fn a_semaphore() {
+async fn semaphore_limits_permits_and_can_be_resized() {
     let client = Client::connect("memory:").await.unwrap();
-    let semaphore: Lock = client.semaphore("a", 3).unwrap().ttl(HOUR);
+    let semaphore: Lock = client.semaphore("a", 3).unwrap().ttl(LONG_TTL);
     assert_eq!(client.resize("a", 5).await.unwrap(), None);
 
     let guard: Guard = semaphore.acquire_many(2).await.unwrap();
 
     assert!(is_free(&semaphore).await);
     assert!(!is_free(&semaphore.clone().permits(2)).await);
-    let seen = client.inspect("a").await.unwrap();
-    assert_eq!((seen.permits, seen.holders[0].permits), (Some(3), Some(2)));
+    let info = client.inspect("a").await.unwrap();
+    assert_eq!((info.permits, info.holders[0].permits), (Some(3), Some(2)));
     guard.downgrade().await.unwrap();
     assert!(is_free(&semaphore.clone().permits(2)).await);
     assert_eq!(client.resize(String::from("a"), 5).await.unwrap(), Some(3));
@@ -48,23 +48,23 @@ impl Observer for Capacities {
 }
 
 #[tokio::test]
-async fn another_number_of_permits_is_observed() {
-    let (told, seen) = channel();
-    let builder = Client::builder().observer(Arc::new(Capacities(told)));
+async fn observer_sees_capacity_mismatch() {
+    let (sender, receiver) = channel();
+    let builder = Client::builder().observer(Arc::new(Capacities(sender)));
     let client = builder.connect("memory:").await.unwrap();
 
-    let _first = client.semaphore("a", 2).unwrap().ttl(HOUR).acquire().await.unwrap();
-    let _second = client.semaphore("a", 5).unwrap().ttl(HOUR).acquire().await.unwrap();
+    let _first = client.semaphore("a", 2).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let _second = client.semaphore("a", 5).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
 
-    assert_eq!(seen.recv_timeout(LONG).unwrap(), (2, 5));
+    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (2, 5));
 }
 
 #[tokio::test]
-async fn readers_and_a_writer() {
+async fn writer_excludes_readers_until_it_downgrades() {
     let client = Client::connect("memory:").await.unwrap();
     let lock: RwLock = client.rw_lock("a").unwrap();
 
-    let writer = lock.write().ttl(HOUR).acquire().await.unwrap();
+    let writer = lock.write().ttl(LONG_TTL).acquire().await.unwrap();
 
     assert!(!is_free(&lock.read()).await);
     writer.downgrade().await.unwrap();
@@ -73,63 +73,63 @@ async fn readers_and_a_writer() {
 }
 
 #[tokio::test]
-async fn a_set_of_locks() {
+async fn lock_set_acquires_all_locks_and_reports_loss() {
     let client = Client::connect("memory:").await.unwrap();
-    let set: LockSet = client.lock_all(["b", "a", "b"]).unwrap().with(|lock| lock.ttl(HOUR));
-    let one = LockSet::from(client.mutex("b").unwrap());
+    let set: LockSet = client.lock_all(["b", "a", "b"]).unwrap().with(|lock| lock.ttl(LONG_TTL));
+    let subset = LockSet::from(client.mutex("b").unwrap());
 
     let held: GuardSet = set.acquire().await.unwrap();
 
     let guards: &[Guard] = held.guards();
     let names: Vec<&str> = guards.iter().map(|guard| guard.resource().as_str()).collect();
     assert_eq!(names, ["a", "b"]);
-    held.check(HOUR / 2).unwrap();
+    held.check(LONG_TTL / 2).unwrap();
     assert_eq!(held.run(async { 7 }).await.unwrap(), 7);
-    assert!(one.try_acquire().await.unwrap().is_none());
+    assert!(subset.try_acquire().await.unwrap().is_none());
     assert!(set.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
     assert_eq!(held.release().await.unwrap(), vec![Released::Released; 2]);
 
-    let held = set.acquire_timeout(LONG).await.unwrap().unwrap();
+    let held = set.acquire_timeout(TIMEOUT).await.unwrap().unwrap();
     assert_eq!(client.revoke("b", false).await.unwrap(), 1);
-    let lost = timeout(LONG, held.run(pending::<()>())).await.unwrap().unwrap_err();
+    let lost = timeout(TIMEOUT, held.run(pending::<()>())).await.unwrap().unwrap_err();
     assert_eq!(lost.kind(), ErrorKind::Lost);
     assert_eq!(client.lock_all(Vec::<String>::new()).unwrap_err().kind(), ErrorKind::Config);
 }
 
 #[tokio::test]
-async fn an_election() {
+async fn election_reports_leader_changes_and_resigns() {
     let client = Client::builder().pid(7_u32).connect("memory:").await.unwrap();
-    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(HOUR));
+    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(LONG_TTL));
     let mut changes: LeaderChanges = election.changes();
     assert_eq!(changes.next().await.unwrap(), None);
 
     let term: Guard = election.campaign().await.unwrap();
 
-    let leader = timeout(LONG, changes.next()).await.unwrap().unwrap().unwrap();
+    let leader = timeout(TIMEOUT, changes.next()).await.unwrap().unwrap().unwrap();
     assert_eq!((leader.claim, leader.about.unwrap().pid), (Some(term.claim()), 7));
     assert_eq!(election.leader().await.unwrap().unwrap().token, Some(term.token()));
-    let first = term.token();
+    let first_token = term.token();
     assert_eq!(term.release().await.unwrap(), Released::Released);
-    assert_eq!(timeout(LONG, changes.next()).await.unwrap().unwrap(), None);
+    assert_eq!(timeout(TIMEOUT, changes.next()).await.unwrap().unwrap(), None);
 
-    assert!(election.run(|term| async move { term.token() }).await.unwrap() > first);
-    let same = election.clone();
+    assert!(election.run(|term| async move { term.token() }).await.unwrap() > first_token);
+    let handle = election.clone();
     let resigned = election.run(|_term| async move {
-        same.resign();
+        handle.resign();
         pending::<()>().await;
     });
-    assert_eq!(timeout(LONG, resigned).await.unwrap().unwrap_err().kind(), ErrorKind::Lost);
+    assert_eq!(timeout(TIMEOUT, resigned).await.unwrap().unwrap_err().kind(), ErrorKind::Lost);
 }
 
 #[tokio::test]
-async fn a_client_waits_for_a_change_and_reopens_a_lock() {
+async fn client_waits_for_change_and_reopens_lock() {
     let client = Client::builder().pid(None::<u32>).connect("memory:").await.unwrap();
-    let lock: Mutex = client.mutex("a").unwrap().ttl(HOUR).min_hold(HOUR).cohort(false);
+    let lock: Mutex = client.mutex("a").unwrap().ttl(LONG_TTL).min_hold(LONG_TTL).cohort(false);
     let free = client.inspect("a").await.unwrap();
 
     let guard = lock.acquire().await.unwrap();
 
-    let held = timeout(LONG, client.changed("a", &free)).await.unwrap().unwrap();
+    let held = timeout(TIMEOUT, client.changed("a", &free)).await.unwrap().unwrap();
     assert_eq!(held.holders[0].about.as_ref().unwrap().pid, std::process::id());
     assert!(held.has_holders_of(&held) && !held.has_holders_of(&free));
     assert_eq!(guard.downgrade().await.unwrap_err().kind(), ErrorKind::Config);

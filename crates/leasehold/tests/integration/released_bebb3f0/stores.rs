@@ -1,6 +1,6 @@
 //! URLs in the syntax of other client libraries, object storage and Kubernetes.
 
-use crate::released_bebb3f0::HOUR;
+use crate::released_bebb3f0::LONG_TTL;
 use crate::support::redis::RedisServer;
 use leasehold::engine::Context;
 use leasehold::engines::{COMPILED, clean_url, kubernetes, objects};
@@ -8,7 +8,7 @@ use leasehold::{Client, ErrorKind};
 use tokio::net::TcpSocket;
 
 /// Equivalent URLs for one Redis database.
-const REDIS: [&str; 5] = [
+const REDIS_URLS: [&str; 5] = [
     "valkey://HOST/2",
     "REDIS://HOST?DB=2",
     "\u{feff} redis://HOST/2\r\n",
@@ -56,7 +56,7 @@ const TLS_URLS: [&str; 7] = [
     "postgres://HOST/app?SSLMode=Require&channel_binding=require&ca=/no/ca.pem",
 ];
 
-fn at(url: &str, port: u16) -> String {
+fn with_port(url: &str, port: u16) -> String {
     url.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port.to_string())
 }
 
@@ -69,48 +69,48 @@ fn closed_port() -> (u16, TcpSocket) {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn urls_of_redis_lead_to_the_same_lock() {
+async fn equivalent_redis_urls_share_one_lock() {
     let server = RedisServer::start();
-    let holder = Client::connect(&at("redis://HOST/2", server.port())).await.unwrap();
-    let _guard = holder.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap();
+    let holder = Client::connect(&with_port("redis://HOST/2", server.port())).await.unwrap();
+    let _guard = holder.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
 
-    for url in REDIS {
-        let other = Client::connect(&at(url, server.port())).await.unwrap();
+    for url in REDIS_URLS {
+        let other = Client::connect(&with_port(url, server.port())).await.unwrap();
         assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none(), "{url}");
     }
 }
 
 #[tokio::test]
-async fn urls() {
+async fn urls_of_other_clients_are_accepted() {
     let (port, _socket) = closed_port();
     for url in URLS {
-        let error = Client::connect(&at(url, port)).await.unwrap_err();
+        let error = Client::connect(&with_port(url, port)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{url}: {error:?}");
     }
     for url in TLS_URLS {
-        let error = Client::connect(&at(url, port)).await.unwrap_err();
+        let error = Client::connect(&with_port(url, port)).await.unwrap_err();
         assert!(format!("{error:?}").contains("/no/ca.pem"), "{url}: {error:?}");
     }
 }
 
 #[test]
-fn the_url_of_another_client_becomes_the_usual_one() {
-    for (url, usual) in [
+fn urls_of_other_clients_are_normalized() {
+    for (url, normalized) in [
         (" ZK://u:p@a, b/app\r\n", "zookeeper://u:p@a,b/app"),
         ("valkeys+cluster://a,b?prefix=x", "rediss+cluster://a,b?prefix=x"),
         ("mysql+pymysql://h/app?charset=utf8mb4", "mysql://h/app"),
         ("redis://:p@s/s@h:1/2?prefix=x", "redis://:p%40s%2Fs@h:1/2?prefix=x"),
     ] {
-        assert_eq!(clean_url(url).unwrap(), usual);
+        assert_eq!(clean_url(url).unwrap(), normalized);
     }
     assert_eq!(clean_url("\"redis://h\"").unwrap_err().kind(), ErrorKind::Config);
 }
 
 /// The CLI's `released_bebb3f0::clouds` covers the other URLs of these engines.
 #[tokio::test]
-async fn buckets_and_kubernetes() {
+async fn s3_and_kubernetes_engines_name_missing_files() {
     let (port, _socket) = closed_port();
-    let url = at("s3://b/app?endpoint=HOST&ca=/no/ca.pem&credentials=/no/credentials", port);
+    let url = with_port("s3://b/app?endpoint=HOST&ca=/no/ca.pem&credentials=/no/credentials", port);
     let bucket = |context: Context| objects::connect(&url, context);
     let error = Client::builder().connect_with(bucket).await.unwrap_err();
     assert!(format!("{error:?}").contains("/no/ca.pem"), "{error:?}");

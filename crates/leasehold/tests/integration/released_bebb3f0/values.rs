@@ -11,15 +11,15 @@ use std::hash::Hash;
 use std::time::Duration;
 
 #[test]
-fn permits() {
+fn permit_request_adapts_to_capacity_in_use() {
     assert_eq!(Want::READERS, 65_536);
     assert!(Want::AS_HELD.is_exclusive());
-    let of = |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
-    assert_eq!([of(1, 5, 10), of(3, 5, 2), of(5, 5, 10)], [1, 2, 10]);
+    let fit = |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
+    assert_eq!([fit(1, 5, 10), fit(3, 5, 2), fit(5, 5, 10)], [1, 2, 10]);
 }
 
 #[test]
-fn the_longest_beat() {
+fn policy_caps_heartbeat_interval() {
     let mut policy = HoldPolicy::default();
     assert_eq!(policy.longest_beat, HoldPolicy::LONGEST_BEAT);
     assert_eq!(HoldPolicy::LONGEST_BEAT, Duration::from_secs(2));
@@ -30,7 +30,7 @@ fn the_longest_beat() {
 }
 
 #[test]
-fn errors_are_compared_and_observed() {
+fn errors_can_be_compared_and_observed() {
     assert_eq!(Error::config("x"), Error::config("x"));
     assert_ne!(Error::config("x"), Error::lost("x"));
     assert_ne!(Failure::Error(Error::config("x")), Failure::Held);
@@ -41,7 +41,7 @@ fn errors_are_compared_and_observed() {
 }
 
 #[test]
-fn old_names() {
+fn deprecated_names_still_work() {
     let about: leasehold::engine::About = About::this_process(None);
     let party: leasehold::engine::Party = Party::default();
     let state: leasehold::engine::PartyState = PartyState::Ghost;
@@ -53,16 +53,16 @@ fn old_names() {
 
 /// Compile-time checks of trait bounds.
 const _: () = {
-    const fn shared<T: Debug + Send + Sync + 'static>() {}
-    const fn handle<T: Clone + Debug + Send + Sync + 'static>() {}
-    const fn value<T: Clone + Debug + Eq + Send + Sync>() {}
-    const fn key<T: Copy + Eq + Hash>() {}
+    const fn is_shared<T: Debug + Send + Sync + 'static>() {}
+    const fn is_handle<T: Clone + Debug + Send + Sync + 'static>() {}
+    const fn is_value<T: Clone + Debug + Eq + Send + Sync>() {}
+    const fn is_key<T: Copy + Eq + Hash>() {}
 
-    handle::<(leasehold::Lock, leasehold::RwLock, leasehold::LockSet, leasehold::GuardSet)>();
-    handle::<(leasehold::Election, leasehold::LeaderChanges)>();
-    handle::<(blocking::Lock, blocking::RwLock, blocking::LockSet, blocking::GuardSet)>();
-    handle::<(blocking::Election, blocking::LeaderChanges)>();
-    shared::<(Checker, FencedWrite)>();
-    value::<(Fence, RedisFence, SqlFence)>();
-    key::<Fence>();
+    is_handle::<(leasehold::Lock, leasehold::RwLock, leasehold::LockSet, leasehold::GuardSet)>();
+    is_handle::<(leasehold::Election, leasehold::LeaderChanges)>();
+    is_handle::<(blocking::Lock, blocking::RwLock, blocking::LockSet, blocking::GuardSet)>();
+    is_handle::<(blocking::Election, blocking::LeaderChanges)>();
+    is_shared::<(Checker, FencedWrite)>();
+    is_value::<(Fence, RedisFence, SqlFence)>();
+    is_key::<Fence>();
 };

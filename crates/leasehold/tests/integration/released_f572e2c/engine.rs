@@ -1,6 +1,6 @@
 //! The API for engine authors: the `Engine` trait, clock and threads, and conformance suites.
 
-use crate::released_f572e2c::LONG;
+use crate::released_f572e2c::TIMEOUT;
 use leasehold::conformance::{Pending, Requester, SUITES, Store, Suite};
 use leasehold::engine::{
     Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reach, Reply,
@@ -25,7 +25,7 @@ impl OwnEngine {
     fn open(store: &MemoryStore, context: Context) -> Arc<dyn Engine> {
         let Context { world, client, about, events } = context;
         let events = EventSender::new(move |event| {
-            assert!(!word(&event).is_empty());
+            assert!(!event_name(&event).is_empty());
             events.send(event);
         });
         Arc::new(OwnEngine(store.engine(Context { world, client, about, events })))
@@ -33,7 +33,7 @@ impl OwnEngine {
 }
 
 /// The match has no wildcard, because a new variant would break engines that match exhaustively.
-fn word(event: &Event) -> &'static str {
+fn event_name(event: &Event) -> &'static str {
     match event {
         Event::Reply { claim: _, number: _, reply: _ } => "reply",
         Event::Granted(_) => "granted",
@@ -46,9 +46,9 @@ fn word(event: &Event) -> &'static str {
 
 impl Engine for OwnEngine {
     fn capabilities(&self) -> Capabilities {
-        let mut own = Capabilities::with_queue("own", Reach::Process);
-        (own.permits, own.push, own.durability) = (true, true, false);
-        own
+        let mut custom = Capabilities::with_queue("own", Reach::Process);
+        (custom.permits, custom.push, custom.durability) = (true, true, false);
+        custom
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
@@ -97,20 +97,20 @@ impl Engine for OwnEngine {
 }
 
 #[tokio::test]
-async fn an_engine_of_ones_own() {
+async fn custom_engine_serves_and_rejects_locks() {
     let store = MemoryStore::new();
     let open = |context| async move { Ok(OwnEngine::open(&store, context)) };
     let client = Client::builder().connect_with(open).await.unwrap();
 
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(guard.transaction_check().unwrap().sql, "a statement");
-    let refused = client.mutex("refused").unwrap().try_acquire().await.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Permission);
+    let error = client.mutex("refused").unwrap().try_acquire().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Permission);
     assert_eq!(client.list().await.unwrap().len(), 1);
 }
 
 #[test]
-fn what_an_engine_can_do() {
+fn capabilities_have_stable_defaults() {
     let mut plain = Capabilities::new("own", Reach::Network);
     assert_eq!((plain.name, plain.reach), ("own", Reach::Network));
     assert!(plain.detached_holds && !plain.queue && !plain.one_token_order);
@@ -121,7 +121,7 @@ fn what_an_engine_can_do() {
 }
 
 #[test]
-fn what_an_engine_shows() {
+fn inspection_types_keep_their_fields_and_json() {
     let client = ClientInfo { host: "h".into(), pid: 7, program: "p".into(), label: None };
     // Other versions read this JSON from the store.
     let text = r#"{"host":"h","pid":7,"program":"p"}"#;
@@ -132,7 +132,7 @@ fn what_an_engine_shows() {
     let mut holder = ClaimInfo::default();
     assert_eq!((holder.claim, holder.token, holder.since), (None, None, None));
     (holder.foreign, holder.about) = (Some("x".into()), Some(client));
-    holder.lease_left = Some(LONG);
+    holder.lease_left = Some(TIMEOUT);
     let mut lock = Inspection::free(ResourceName::new("a").unwrap());
     lock.holders.push(holder);
     assert!(lock.waiters.is_empty() && lock.resource.as_str() == "a");
@@ -144,7 +144,7 @@ fn what_an_engine_shows() {
         (ClaimState::Revoked, "revoked"),
         (ClaimState::Unreachable, "unreachable"),
     ];
-    assert!(states.iter().all(|(state, word)| serde_json::json!(state) == *word));
+    assert!(states.iter().all(|(state, name)| serde_json::json!(state) == *name));
     assert_eq!(lock.holders[0].state, ClaimState::default());
 }
 
@@ -161,7 +161,7 @@ impl Store for Fixture {
     }
 
     fn patience(&self) -> Duration {
-        LONG
+        TIMEOUT
     }
 
     fn residue<'a>(&'a self, _: &'a ResourceName) -> Pending<'a, Vec<String>> {
@@ -177,15 +177,15 @@ macro_rules! names_of {
 }
 
 #[tokio::test]
-async fn the_suites() {
+async fn conformance_suites_run_on_custom_engine() {
     let fixture = Fixture(MemoryStore::new(), World::with_thread("released suites").unwrap());
     let names: Vec<&str> = SUITES.iter().map(|(name, _)| *name).collect();
     assert_eq!(leasehold::for_each_suite!(names_of! {}).as_slice(), names);
-    let short = SUITES.iter().filter(|(name, _)| name.starts_with("idempotence::"));
-    let short: Vec<Suite> = short.map(|(_, suite)| *suite).collect();
-    assert!(!short.is_empty());
+    let quick = SUITES.iter().filter(|(name, _)| name.starts_with("idempotence::"));
+    let quick: Vec<Suite> = quick.map(|(_, suite)| *suite).collect();
+    assert!(!quick.is_empty());
 
-    for suite in short {
+    for suite in quick {
         suite(&fixture).await;
     }
     let store: &dyn Store = &fixture;
@@ -196,35 +196,35 @@ async fn the_suites() {
 }
 
 #[tokio::test]
-async fn the_world() {
+async fn runtime_provides_clock_timers_and_threads() {
     let tick = Duration::from_millis(1);
     let world = World::with_thread("released world").unwrap();
-    let (told, heard) = channel();
-    let inside = world.clone();
+    let (sender, receiver) = channel();
+    let task_world = world.clone();
     world.spawn(async move {
-        let begun = inside.now();
-        inside.sleep(tick).await;
-        inside.sleep_until(begun + tick * 2).await;
-        let late = inside.until(begun + tick * 3, pending::<()>()).await;
-        let passed = inside.now().since(begun);
-        told.send((inside.on_driver(), late, passed >= tick * 2)).unwrap();
+        let start = task_world.now();
+        task_world.sleep(tick).await;
+        task_world.sleep_until(start + tick * 2).await;
+        let timed_out = task_world.until(start + tick * 3, pending::<()>()).await;
+        let elapsed = task_world.now().since(start);
+        sender.send((task_world.on_driver(), timed_out, elapsed >= tick * 2)).unwrap();
     });
-    assert_eq!(heard.recv_timeout(LONG).unwrap(), (true, None, true));
+    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (true, None, true));
     assert!(!world.on_driver() && world.wall_micros() > 0);
     assert_ne!(world.random(), World::unique());
     assert_eq!(World::within(tick, pending::<()>()).await, None);
     assert!(World::current_runtime().is_some() && World::current_handle().is_some());
 
-    let (told, beside) = tokio::sync::oneshot::channel();
-    World::spawn_beside(async { told.send(7).unwrap() });
-    assert_eq!(beside.await.unwrap(), 7);
+    let (sender, task_result) = tokio::sync::oneshot::channel();
+    World::spawn_beside(async { sender.send(7).unwrap() });
+    assert_eq!(task_result.await.unwrap(), 7);
 
-    let (told, other) = channel::<ThreadKey>();
+    let (sender, thread_key) = channel::<ThreadKey>();
     let work = move || {
         World::pause(tick);
-        told.send(World::current_thread()).unwrap();
+        sender.send(World::current_thread()).unwrap();
     };
     World::thread("released thread", work).unwrap();
-    assert_ne!(other.recv_timeout(LONG).unwrap(), World::current_thread());
+    assert_ne!(thread_key.recv_timeout(TIMEOUT).unwrap(), World::current_thread());
     world.stop();
 }

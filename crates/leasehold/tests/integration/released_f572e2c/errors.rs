@@ -5,7 +5,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 #[test]
-fn kinds() {
+fn constructors_set_kind_and_message() {
     for (error, kind) in [
         (Error::config("x"), ErrorKind::Config),
         (Error::lost("x"), ErrorKind::Lost),
@@ -18,7 +18,7 @@ fn kinds() {
 }
 
 #[test]
-fn what_an_error_tells() {
+fn error_reports_engine_resource_and_cause() {
     let name = ResourceName::new("a").unwrap();
     let cause = std::io::Error::other("the cause");
 
@@ -34,7 +34,7 @@ fn what_an_error_tells() {
 }
 
 #[test]
-fn errors_that_become_one() {
+fn name_and_policy_errors_convert_to_config_errors() {
     let name: NameError = ResourceName::new("").unwrap_err();
     let policy: PolicyError = HoldPolicy::with_ttl(Duration::ZERO).check().unwrap_err();
 

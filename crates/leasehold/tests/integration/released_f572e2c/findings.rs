@@ -5,7 +5,7 @@ use leasehold::diagnose::{Finding, Severity, diagnose, text};
 use std::time::Duration;
 
 #[tokio::test]
-async fn findings_about_a_store() {
+async fn diagnose_returns_findings_for_store() {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("sqlite:{}", folder.path().join("locks.db").display());
 
@@ -13,13 +13,13 @@ async fn findings_about_a_store() {
 
     let findings: Vec<Finding> = diagnose(&url, None).await.unwrap();
 
-    let found = findings.iter().find(|finding| finding.id == "sqlite.integrity").unwrap();
-    assert_eq!(found.severity, Severity::Ok, "{found:?}");
+    let integrity = findings.iter().find(|finding| finding.id == "sqlite.integrity").unwrap();
+    assert_eq!(integrity.severity, Severity::Ok, "{integrity:?}");
     assert!(diagnose("memory:", None).await.unwrap().is_empty());
 }
 
 #[test]
-fn a_finding() {
+fn finding_keeps_its_fields_and_json() {
     let finding = Finding::danger("a.b", "title", "seen").means("loss").remedy("echo mend");
     let Finding { id, severity, title, seen, means, remedy } = finding.clone();
     assert_eq!((id, severity), ("a.b", Severity::Danger));
@@ -31,19 +31,19 @@ fn a_finding() {
     });
     assert_eq!(serde_json::to_value(finding).unwrap(), json);
 
-    let found = [
+    let findings = [
         Finding::ok("a", "t", "s"),
         Finding::note("a", "t", "s"),
         Finding::warning("a", "t", "s"),
         Finding::found("a", Severity::Danger, "t", "s"),
     ];
     let severities = [Severity::Ok, Severity::Note, Severity::Warning, Severity::Danger];
-    assert_eq!(found.map(|finding| finding.severity), severities);
+    assert_eq!(findings.map(|finding| finding.severity), severities);
     assert!(severities.is_sorted());
 }
 
 #[test]
-fn texts_for_people() {
+fn text_helpers_format_quote_and_redact() {
     let url = "redis://me:secret@h/1";
     assert_eq!(text::humane(Duration::from_secs(185)), "3m 5s");
     assert_eq!(text::quoted("a b"), "'a b'");

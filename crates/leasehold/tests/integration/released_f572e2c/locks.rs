@@ -1,6 +1,6 @@
 //! `Client`, `ClientBuilder`, `Mutex`, `Guard` and `Claimed`.
 
-use crate::released_f572e2c::{HOUR, LONG};
+use crate::released_f572e2c::{LONG_TTL, TIMEOUT};
 use leasehold::{
     Claimed, Client, ClientBuilder, Detached, Durability, ErrorKind, Guard, GuardState, HoldPolicy,
     Instant, LostWhy, Mutex, Owner, Released, Renewal, Timing,
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn a_client() {
+async fn client_inspects_lists_and_revokes_locks() {
     let builder: ClientBuilder = Client::builder()
         .label("checkout".to_owned())
         .program("shop".to_owned())
@@ -18,14 +18,14 @@ async fn a_client() {
     let client: Client = builder.connect("memory:released client").await.unwrap();
     let other = ClientBuilder::default().label(None::<String>);
     let other = other.connect("memory:released client").await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
 
-    let seen = other.inspect("a").await.unwrap();
-    let about = seen.holders[0].about.as_ref().unwrap();
-    assert_eq!((about.program.as_str(), about.label.as_deref()), ("shop", Some("checkout")));
+    let inspection = other.inspect("a").await.unwrap();
+    let info = inspection.holders[0].about.as_ref().unwrap();
+    assert_eq!((info.program.as_str(), info.label.as_deref()), ("shop", Some("checkout")));
     assert_eq!(other.list().await.unwrap()[0].resource, *guard.resource());
 
-    let next = client.mutex(String::from("b")).unwrap().ttl(HOUR).acquire().await.unwrap();
+    let next = client.mutex(String::from("b")).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
     assert_eq!(other.revoke("a", false).await.unwrap(), 1);
     assert_eq!(other.revoke(next.resource(), true).await.unwrap(), 1);
     assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
@@ -37,15 +37,15 @@ async fn a_client() {
 }
 
 #[tokio::test]
-async fn a_lock_with_all_its_options() {
+async fn mutex_accepts_all_options() {
     let client = Client::connect("memory:").await.unwrap();
     let lock: Mutex = client
         .mutex("a")
         .unwrap()
         .policy(HoldPolicy::default())
-        .ttl(HOUR)
+        .ttl(LONG_TTL)
         .renew(Renewal::Off)
-        .max_hold(HOUR * 2)
+        .max_hold(LONG_TTL * 2)
         .min_hold(Duration::ZERO)
         .lock_delay(Duration::from_secs(1))
         .durable(Durability::Server)
@@ -56,27 +56,27 @@ async fn a_lock_with_all_its_options() {
     let guard = lock.acquire().await.unwrap();
 
     assert_eq!(lock.resource().as_str(), "a");
-    assert!(guard.remaining() > HOUR / 2 && guard.remaining() <= HOUR);
-    let again = lock.clone().try_acquire().await.unwrap().unwrap();
-    assert_eq!(again.token(), guard.token(), "its owner enters again");
-    let rival = client.mutex("a").unwrap();
-    assert!(rival.try_acquire().await.unwrap().is_none());
-    assert!(rival.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
-    drop((guard, again));
-    assert!(rival.acquire_timeout(LONG).await.unwrap().is_some());
+    assert!(guard.remaining() > LONG_TTL / 2 && guard.remaining() <= LONG_TTL);
+    let reentered = lock.clone().try_acquire().await.unwrap().unwrap();
+    assert_eq!(reentered.token(), guard.token(), "its owner enters again");
+    let contender = client.mutex("a").unwrap();
+    assert!(contender.try_acquire().await.unwrap().is_none());
+    assert!(contender.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
+    drop((guard, reentered));
+    assert!(contender.acquire_timeout(TIMEOUT).await.unwrap().is_some());
 }
 
 #[tokio::test]
-async fn a_guard() {
+async fn guard_reports_its_state_and_releases() {
     let client = Client::connect("memory:").await.unwrap();
-    let guard: Guard = client.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap();
+    let guard: Guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
 
-    assert_eq!((guard.resource().as_str(), word(guard.state())), ("a", "held"));
+    assert_eq!((guard.resource().as_str(), state_name(guard.state())), ("a", "held"));
     assert!(guard.token().as_i64() > 0);
     assert_eq!(client.inspect("a").await.unwrap().holders[0].claim, Some(guard.claim()));
-    assert!(guard.deadline() > Instant::from_nanos(0) && guard.remaining() > HOUR / 2);
+    assert!(guard.deadline() > Instant::from_nanos(0) && guard.remaining() > LONG_TTL / 2);
     guard.check(Duration::from_secs(1)).unwrap();
-    assert_eq!(guard.check(HOUR * 2).unwrap_err().kind(), ErrorKind::Lost);
+    assert_eq!(guard.check(LONG_TTL * 2).unwrap_err().kind(), ErrorKind::Lost);
     assert_eq!(guard.transaction_check().unwrap_err().kind(), ErrorKind::Unsupported);
     assert_eq!(guard.run(async { 7 }).await.unwrap(), 7);
     let clone = guard.clone();
@@ -85,7 +85,7 @@ async fn a_guard() {
 }
 
 /// The match has no wildcard, because a new variant would break programs that match exhaustively.
-fn word(state: GuardState) -> &'static str {
+fn state_name(state: GuardState) -> &'static str {
     match state {
         GuardState::Held => "held",
         GuardState::InDoubt => "in doubt",
@@ -95,26 +95,26 @@ fn word(state: GuardState) -> &'static str {
 }
 
 #[tokio::test]
-async fn a_guard_that_loses_its_lock() {
+async fn guard_reports_loss_after_revocation() {
     let client = Client::connect("memory:").await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap();
-    let (told, loss) = channel();
-    guard.on_lost(move |why| told.send(why).unwrap());
+    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let (sender, loss) = channel();
+    guard.on_lost(move |reason| sender.send(reason).unwrap());
     let (cancelled, changed) = (guard.cancellation_token(), guard.changed());
 
     assert_eq!(client.revoke("a", false).await.unwrap(), 1);
 
-    assert_eq!(timeout(LONG, changed).await.unwrap(), GuardState::Lost);
-    assert_eq!(timeout(LONG, guard.lost()).await.unwrap(), LostWhy::Revoked);
-    timeout(LONG, cancelled.cancelled()).await.unwrap();
-    assert_eq!(loss.recv_timeout(LONG).unwrap(), LostWhy::Revoked);
+    assert_eq!(timeout(TIMEOUT, changed).await.unwrap(), GuardState::Lost);
+    assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LostWhy::Revoked);
+    timeout(TIMEOUT, cancelled.cancelled()).await.unwrap();
+    assert_eq!(loss.recv_timeout(TIMEOUT).unwrap(), LostWhy::Revoked);
     assert_eq!(guard.run(async {}).await.unwrap_err().kind(), ErrorKind::Lost);
     let reasons = [LostWhy::Ended, LostWhy::Expired, LostWhy::Revoked, LostWhy::Store];
-    assert!(reasons.iter().all(|why| !why.to_string().is_empty()));
+    assert!(reasons.iter().all(|reason| !reason.to_string().is_empty()));
 }
 
 #[tokio::test]
-async fn a_hold_that_outlives_its_guard() {
+async fn detached_hold_can_be_renewed_and_released() {
     let client = Client::connect("memory:").await.unwrap();
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
     let token = guard.token();
@@ -123,9 +123,9 @@ async fn a_hold_that_outlives_its_guard() {
     let claimed: Claimed = client.claimed("a", detached.claim).unwrap();
 
     assert_eq!((detached.resource.as_str(), detached.token), ("a", token));
-    assert!(claimed.renew(HOUR).await.unwrap().unwrap() > detached.deadline);
+    assert!(claimed.renew(LONG_TTL).await.unwrap().unwrap() > detached.deadline);
     assert_eq!(claimed.release().await.unwrap(), Released::Released);
-    assert_eq!(claimed.renew(HOUR).await.unwrap(), None);
+    assert_eq!(claimed.renew(LONG_TTL).await.unwrap(), None);
 
     let next = client.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(claimed.release().await.unwrap(), Released::Taken { by: Some(next.claim()) });

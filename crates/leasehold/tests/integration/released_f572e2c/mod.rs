@@ -28,7 +28,7 @@ mod values;
 use std::time::Duration;
 
 /// Longer than any step takes on a busy machine.
-const LONG: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Long enough that no lease expires during a test.
-const HOUR: Duration = Duration::from_secs(3600);
+const LONG_TTL: Duration = Duration::from_secs(3600);

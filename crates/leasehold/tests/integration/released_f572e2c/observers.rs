@@ -1,6 +1,6 @@
 //! The `Observer` trait and the built-in observers.
 
-use crate::released_f572e2c::LONG;
+use crate::released_f572e2c::TIMEOUT;
 use leasehold::observers::{Metrics, Tracing};
 use leasehold::{Client, Failure, Observed, Observer, ResourceName, What};
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -16,8 +16,8 @@ impl Observer for Words {
         let Observed { resource, claim, after, took, what, .. } = event;
         let is_release = matches!(what, What::Released(_));
         assert_eq!((resource.as_str(), claim.to_string().len()), ("a", 32));
-        assert!(*after < LONG && took.is_some() == is_release);
-        self.0.lock().unwrap().send(word(what)).unwrap();
+        assert!(*after < TIMEOUT && took.is_some() == is_release);
+        self.0.lock().unwrap().send(event_name(what)).unwrap();
     }
 
     fn is_prompt(&self) -> bool {
@@ -25,8 +25,8 @@ impl Observer for Words {
     }
 }
 
-fn word(what: &What) -> &'static str {
-    match what {
+fn event_name(kind: &What) -> &'static str {
+    match kind {
         What::Attempt => "attempt",
         What::Detached => "detached",
         What::Failed(Failure::Cancelled) => "cancelled",
@@ -51,9 +51,9 @@ fn word(what: &What) -> &'static str {
 }
 
 #[tokio::test]
-async fn an_observer_of_ones_own() {
-    let (told, words) = channel();
-    let builder = Client::builder().observer(Arc::new(Words(Mutex::new(told))));
+async fn custom_observer_receives_events_in_order() {
+    let (sender, receiver) = channel();
+    let builder = Client::builder().observer(Arc::new(Words(Mutex::new(sender))));
     let client = builder.connect("memory:").await.unwrap();
     let lock = client.mutex("a").unwrap();
 
@@ -61,8 +61,8 @@ async fn an_observer_of_ones_own() {
     assert!(lock.try_acquire().await.unwrap().is_none());
     guard.release().await.unwrap();
 
-    let seen = [(); 5].map(|()| words.recv_timeout(LONG).unwrap());
-    assert_eq!(seen, ["attempt", "granted", "attempt", "held", "released"]);
+    let events = [(); 5].map(|()| receiver.recv_timeout(TIMEOUT).unwrap());
+    assert_eq!(events, ["attempt", "granted", "attempt", "held", "released"]);
 }
 
 /// The metrics that dashboards and alerts read.
@@ -89,25 +89,25 @@ const METRICS: [&str; 19] = [
 ];
 
 #[tokio::test]
-async fn metrics_and_log_events() {
+async fn metrics_observer_exports_all_metrics() {
     let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS).unwrap();
     let recorder = recorder.build_recorder();
-    let (page, recorder) = (recorder.handle(), Arc::new(recorder));
+    let (handle, recorder) = (recorder.handle(), Arc::new(recorder));
     let group =
         |name: &ResourceName| name.as_str().split(':').next().unwrap_or_default().to_owned();
     let grouped = Metrics::on(recorder.clone()).by(group);
-    let all = Metrics::on(recorder);
-    all.register();
+    let ungrouped = Metrics::on(recorder);
+    ungrouped.register();
     Metrics::new().register();
     let builder = Client::builder().observer(Arc::new(grouped)).observer(Arc::new(Tracing));
-    let client = builder.observer(Arc::new(all)).connect("memory:").await.unwrap();
+    let client = builder.observer(Arc::new(ungrouped)).connect("memory:").await.unwrap();
 
     client.mutex("order:1").unwrap().acquire().await.unwrap().release().await.unwrap();
 
-    let begun = Instant::now();
-    while METRICS.iter().any(|name| !page.render().contains(&format!("\n{name}"))) {
-        assert!(begun.elapsed() < LONG, "one of {METRICS:?} is missing:\n{}", page.render());
+    let start = Instant::now();
+    while METRICS.iter().any(|name| !handle.render().contains(&format!("\n{name}"))) {
+        assert!(start.elapsed() < TIMEOUT, "one of {METRICS:?} is missing:\n{}", handle.render());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(page.render().contains("leasehold_grants_total{group=\"order\"} 1"));
+    assert!(handle.render().contains("leasehold_grants_total{group=\"order\"} 1"));
 }

@@ -1,6 +1,6 @@
 //! Every store's URLs with all their options, and the engines that they open.
 
-use crate::released_f572e2c::{HOUR, LONG};
+use crate::released_f572e2c::{LONG_TTL, TIMEOUT};
 use crate::support::redis::RedisServer;
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
@@ -53,7 +53,7 @@ const TLS_URLS: [&str; 12] = [
 ];
 
 #[tokio::test]
-async fn urls() {
+async fn urls_with_all_options_are_accepted() {
     for url in URLS {
         let error = Client::connect(url).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{url}: {error:?}");
@@ -65,13 +65,13 @@ async fn urls() {
 }
 
 #[tokio::test]
-async fn engines() {
+async fn engines_can_be_opened_directly() {
     const REDLOCK: &str = "redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3";
-    refuses(|context| postgres::connect("postgres://127.0.0.1:1/app", context)).await;
-    refuses(|context| mysql::connect("mysql://127.0.0.1:1/app", context)).await;
-    refuses(|context| etcd::connect("etcd://127.0.0.1:1", context)).await;
-    refuses(|context| zookeeper::connect("zookeeper://127.0.0.1:1", context)).await;
-    refuses(|context| async {
+    assert_unavailable(|context| postgres::connect("postgres://127.0.0.1:1/app", context)).await;
+    assert_unavailable(|context| mysql::connect("mysql://127.0.0.1:1/app", context)).await;
+    assert_unavailable(|context| etcd::connect("etcd://127.0.0.1:1", context)).await;
+    assert_unavailable(|context| zookeeper::connect("zookeeper://127.0.0.1:1", context)).await;
+    assert_unavailable(|context| async {
         Ok(RedlockEngine::connect(REDLOCK, context).await? as Arc<dyn Engine>)
     })
     .await;
@@ -81,7 +81,7 @@ async fn engines() {
     assert_eq!(servers("redlock://a,b:2,c/3").unwrap()[1], "redis://b:2/3");
 }
 
-async fn refuses<F>(engine: impl FnOnce(Context) -> F)
+async fn assert_unavailable<F>(engine: impl FnOnce(Context) -> F)
 where
     F: Future<Output = Result<Arc<dyn Engine>, Error>>,
 {
@@ -90,10 +90,10 @@ where
 }
 
 #[tokio::test]
-async fn a_store_in_memory() {
+async fn memory_store_can_inject_faults() {
     let store = MemoryStore::named("released store");
     let client = Client::connect("memory:released store").await.unwrap();
-    let lock = client.mutex("a").unwrap().ttl(HOUR);
+    let lock = client.mutex("a").unwrap().ttl(LONG_TTL);
 
     let guard = lock.acquire().await.unwrap();
     store.expire(guard.resource());
@@ -102,8 +102,8 @@ async fn a_store_in_memory() {
     assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Permission);
     store.fail(None);
     store.freeze();
-    let late = lock.acquire_timeout(Duration::from_millis(10)).await.unwrap_err();
-    assert_eq!(late.kind(), ErrorKind::Unavailable);
+    let timed_out = lock.acquire_timeout(Duration::from_millis(10)).await.unwrap_err();
+    assert_eq!(timed_out.kind(), ErrorKind::Unavailable);
     store.thaw();
 
     let durable = lock.durable(Durability::Replicas(1)).try_acquire().await.unwrap_err();
@@ -113,7 +113,7 @@ async fn a_store_in_memory() {
 }
 
 #[tokio::test]
-async fn a_store_with_a_fall_back() {
+async fn client_with_fallback_acquires_locks() {
     let (first, second) = ("memory:released first", "memory:released second");
     let builders = [
         Client::builder().fallback(second),
@@ -122,20 +122,20 @@ async fn a_store_with_a_fall_back() {
     ];
     for builder in builders {
         let client = builder.connect(first).await.unwrap();
-        let guard = timeout(LONG, client.mutex("a").unwrap().acquire()).await.unwrap().unwrap();
+        let guard = timeout(TIMEOUT, client.mutex("a").unwrap().acquire()).await.unwrap().unwrap();
         assert_eq!(guard.release().await.unwrap(), Released::Released);
     }
     let open =
         |context: Context| open_with_fallback(first, (second.into(), Timing::default()), context);
     assert!(Client::builder().connect_with(open).await.unwrap().list().await.unwrap().is_empty());
 
-    let alone = Client::builder().fallback(Fallback::LocalUnsafe);
-    let alone = alone.connect("redis://127.0.0.1:1").await.unwrap();
-    assert!(timeout(LONG, alone.mutex("a").unwrap().acquire()).await.unwrap().is_ok());
+    let local = Client::builder().fallback(Fallback::LocalUnsafe);
+    let local = local.connect("redis://127.0.0.1:1").await.unwrap();
+    assert!(timeout(TIMEOUT, local.mutex("a").unwrap().acquire()).await.unwrap().is_ok());
 }
 
 #[tokio::test]
-async fn a_store_in_a_file() {
+async fn sqlite_store_supports_transaction_check() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("locks.db");
     let url = format!("sqlite:{}?fs=any", path.display());
@@ -155,7 +155,7 @@ async fn a_store_in_a_file() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn redis_with_options_that_no_url_has() {
+async fn redis_accepts_custom_connections_and_tls_config() {
     let server = RedisServer::start();
     let port = server.port();
     let connect = move || async move {
@@ -174,7 +174,7 @@ async fn redis_with_options_that_no_url_has() {
 
     assert_eq!(server.query::<u32>(&["EXISTS", "app:a"]), 1);
     assert!(commands().any(|command| command == "EVALSHA"));
-    refuses(|context| async {
+    assert_unavailable(|context| async {
         let options = RedisOptions::new().existing_tls_config(tls_config());
         let engine = RedisEngine::connect("rediss://127.0.0.1:1", options, context).await?;
         Ok(engine as Arc<dyn Engine>)

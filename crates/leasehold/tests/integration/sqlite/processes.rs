@@ -96,7 +96,7 @@ impl Site {
     }
 
     pub fn raw(&self) -> Connection {
-        self.0.raw()
+        self.0.raw_connection()
     }
 
     /// Opens a client in this process.

@@ -22,8 +22,8 @@ use std::time::Duration;
 pub enum Flaw {
     /// No bug: the wrapper itself must pass the suites.
     None,
-    GrantsEverybody,
-    BusyTakesAPlace,
+    GrantsEveryClaim,
+    BusyClaimIsQueued,
     ReleasesWithoutOwnerCheck,
     RenewsWithoutOwnerCheck,
     RenewalRevives,
@@ -31,67 +31,62 @@ pub enum Flaw {
     RepeatKeepsItsToken,
     TokensPerResource,
     TokensPerClient,
-    AnswersTheRestOfThePlace,
+    GrantEndsWithQueueEntry,
     ExpiresEarly,
     NeverExpires,
-    PlacesNeverEnd,
+    WaitersNeverExpire,
     MarginIsIgnored,
-    HandOffLastsTheFullTtl,
-    BeatLosesItsPlace,
+    HandOffLastsFullTtl,
+    HeartbeatLosesPosition,
     WithdrawalIsForgotten,
-    PushNamesTheFirstAsk,
-    PushCountsFromItsReceipt,
+    PushNamesFirstRequest,
+    PushCountsFromReceipt,
     PushIsLost,
     MinHoldIsIgnored,
     LockDelayIsIgnored,
-    LateReleaseKeepsOthersOut,
+    LateReleaseStartsCooldown,
     ReleasedClaimIsGrantedAgain,
-    RevokeIsAtOnce,
-    RevokeIsNotTold,
+    RevokeIsImmediate,
+    RevokeIsSilent,
     RevokeNowWaits,
     SecondReleaseIsAbsent,
     HidesWaiters,
     ListIsEmpty,
     ListIsUnsorted,
     DetachIsForgotten,
-    GoodbyeReleases,
+    CloseReleasesHolds,
     NamesFoldCase,
     NamesAreTrimmed,
-    NamesAreCut,
-    OnlyOneHolds,
+    NamesAreTruncated,
+    AllowsOnlyOneHolder,
     RenewalKeepsOnePermit,
     CapacityIsNotReported,
-    SetsTheSameTokensAside,
-    NeverSaysThatOthersWait,
+    ReservesSameTokensTwice,
+    RenewalHidesWaiters,
 }
 
 /// Opens a fresh store whose clients all have the same flaw.
 pub fn open(flaw: Flaw) -> impl Store {
-    let ledger = Arc::new(Mutex::new(Ledger::default()));
-    Fixture {
-        store: MemoryStore::new(),
-        world: World::with_thread("broken").unwrap(),
-        flaw,
-        ledger,
-    }
+    let state = Arc::new(Mutex::new(SharedState::default()));
+    Fixture { store: MemoryStore::new(), world: World::with_thread("broken").unwrap(), flaw, state }
 }
 
 struct Fixture {
     store: MemoryStore,
     world: World,
     flaw: Flaw,
-    ledger: Arc<Mutex<Ledger>>,
+    state: Arc<Mutex<SharedState>>,
 }
 
 #[derive(Default)]
-struct Ledger {
-    calls: BTreeMap<ClaimId, Request>,
-    first: BTreeMap<ClaimId, Token>,
+struct SharedState {
+    last_requests: BTreeMap<ClaimId, Request>,
+    first_tokens: BTreeMap<ClaimId, Token>,
     counters: BTreeMap<String, u64>,
     /// The lease expiry of each claim, for `RenewalShortens`.
-    ends: BTreeMap<ClaimId, Instant>,
+    expiries: BTreeMap<ClaimId, Instant>,
     grants: u64,
-    block: Option<Block>,
+    first_token_block: Option<Block>,
 }
 
 impl Store for Fixture {
@@ -103,9 +98,9 @@ impl Store for Fixture {
         let client = context.client;
         let inner = self
             .store
-            .engine(Context { events: bent(context.events.clone(), self.flaw), ..context });
-        let (store, world, ledger) = (self.store.clone(), self.world.clone(), self.ledger.clone());
-        let broken = Broken { inner, store, world, ledger, flaw: self.flaw, client };
+            .engine(Context { events: break_events(context.events.clone(), self.flaw), ..context });
+        let (store, world, state) = (self.store.clone(), self.world.clone(), self.state.clone());
+        let broken = BrokenEngine { inner, store, world, state, flaw: self.flaw, client };
         Box::pin(async { Arc::new(broken) as Arc<dyn Engine> })
     }
 
@@ -119,28 +114,28 @@ impl Store for Fixture {
 }
 
 #[derive(Clone)]
-struct Broken {
+struct BrokenEngine {
     inner: Arc<dyn Engine>,
     store: MemoryStore,
     world: World,
-    ledger: Arc<Mutex<Ledger>>,
+    state: Arc<Mutex<SharedState>>,
     flaw: Flaw,
     client: u64,
 }
 
-impl std::fmt::Debug for Broken {
+impl std::fmt::Debug for BrokenEngine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BrokenEngine").field("flaw", &self.flaw).finish_non_exhaustive()
     }
 }
 
-impl Engine for Broken {
+impl Engine for BrokenEngine {
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities()
     }
 
     fn send(&self, mut request: Request) -> Option<Reply> {
-        request.resource = self.named(&request.resource);
+        request.resource = self.mangle_name(&request.resource);
         Some(match request.operation {
             Operation::Claim(_) => Reply::Claim(self.broken_claim(request)),
             Operation::Renew { .. } => Reply::Renew(self.broken_renew(request)),
@@ -149,9 +144,9 @@ impl Engine for Broken {
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
-        let (flaw, answer) = (self.flaw, self.inner.inspect(self.named(&resource), deadline));
+        let (flaw, reply) = (self.flaw, self.inner.inspect(self.mangle_name(&resource), deadline));
         Box::pin(async move {
-            let mut inspection = answer.await?;
+            let mut inspection = reply.await?;
             inspection.resource = resource;
             if flaw == Flaw::HidesWaiters {
                 inspection.waiters.clear();
@@ -161,9 +156,9 @@ impl Engine for Broken {
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
-        let (flaw, answer) = (self.flaw, self.inner.list(deadline));
+        let (flaw, reply) = (self.flaw, self.inner.list(deadline));
         Box::pin(async move {
-            let mut list = answer.await?;
+            let mut list = reply.await?;
             match flaw {
                 Flaw::ListIsEmpty => list.clear(),
                 Flaw::ListIsUnsorted => list.reverse(),
@@ -182,38 +177,38 @@ impl Engine for Broken {
         permits: u32,
         deadline: Instant,
     ) -> Answer<Option<u32>> {
-        self.inner.resize(self.named(&resource), permits, deadline)
+        self.inner.resize(self.mangle_name(&resource), permits, deadline)
     }
 
     fn close(&self) -> Answer<()> {
-        if self.flaw == Flaw::GoodbyeReleases {
-            self.end_all();
+        if self.flaw == Flaw::CloseReleasesHolds {
+            self.expire_own_holds();
         }
         self.inner.close()
     }
 }
 
-fn bent(events: EventSender, flaw: Flaw) -> EventSender {
+fn break_events(events: EventSender, flaw: Flaw) -> EventSender {
     let outer = events.clone();
-    let bent = EventSender::new(move |mut event| {
+    let sender = EventSender::new(move |mut event| {
         match (flaw, &mut event) {
-            (Flaw::PushIsLost, Event::Granted(_)) | (Flaw::RevokeIsNotTold, Event::Revoked(_)) => {
+            (Flaw::PushIsLost, Event::Granted(_)) | (Flaw::RevokeIsSilent, Event::Revoked(_)) => {
                 return;
             }
-            (Flaw::PushNamesTheFirstAsk, Event::Granted(grant)) => {
+            (Flaw::PushNamesFirstRequest, Event::Granted(grant)) => {
                 grant.bound = LeaseSpan::FromClaim(ReqNo(1))
             }
-            (Flaw::PushCountsFromItsReceipt, Event::Granted(grant)) => {
+            (Flaw::PushCountsFromReceipt, Event::Granted(grant)) => {
                 grant.bound = LeaseSpan::FromSend(Duration::from_secs(90));
             }
             _ => {}
         }
         events.send(event);
     });
-    if flaw == Flaw::CapacityIsNotReported { bent } else { bent.and_capacity_to(&outer) }
+    if flaw == Flaw::CapacityIsNotReported { sender } else { sender.and_capacity_to(&outer) }
 }
 
-impl Broken {
+impl BrokenEngine {
     fn claim(&self, request: Request) -> Result<ClaimReply, Error> {
         match self.inner.send(request) {
             Some(Reply::Claim(reply)) => reply,
@@ -235,108 +230,110 @@ impl Broken {
         }
     }
 
-    fn look(&self, resource: &ResourceName) -> Result<Inspection, Error> {
+    fn snapshot(&self, resource: &ResourceName) -> Result<Inspection, Error> {
         self.inner
             .inspect(resource.clone(), Instant::FAR)
             .now_or_never()
             .expect("the in-memory store replies immediately")
     }
 
-    fn broken_claim(&self, mut call: Request) -> Result<ClaimReply, Error> {
-        let ttl = call.terms.ttl;
-        self.ledger.lock().unwrap().calls.insert(call.claim, call.clone());
+    fn broken_claim(&self, mut req: Request) -> Result<ClaimReply, Error> {
+        let ttl = req.terms.ttl;
+        self.state.lock().unwrap().last_requests.insert(req.claim, req.clone());
         match self.flaw {
-            Flaw::GrantsEverybody => return Ok(ClaimReply::Granted(self.made_up_grant(&call))),
-            Flaw::BusyTakesAPlace => call = waiting(call, true),
-            Flaw::ExpiresEarly => call.terms.ttl = ttl / 4,
-            Flaw::NeverExpires => call.terms.ttl = Duration::from_secs(86_400),
-            Flaw::PlacesNeverEnd => call.terms.place_life = Duration::from_secs(86_400),
-            Flaw::MarginIsIgnored => call.terms.place_margin = Duration::ZERO,
-            Flaw::HandOffLastsTheFullTtl => call.terms.place_life = ttl,
-            Flaw::LockDelayIsIgnored => call.terms.lock_delay = Duration::ZERO,
-            Flaw::OnlyOneHolds if self.holds(&call)? => {
+            Flaw::GrantsEveryClaim => return Ok(ClaimReply::Granted(self.fake_grant(&req))),
+            Flaw::BusyClaimIsQueued => req = with_wait(req, true),
+            Flaw::ExpiresEarly => req.terms.ttl = ttl / 4,
+            Flaw::NeverExpires => req.terms.ttl = Duration::from_secs(86_400),
+            Flaw::WaitersNeverExpire => req.terms.place_life = Duration::from_secs(86_400),
+            Flaw::MarginIsIgnored => req.terms.place_margin = Duration::ZERO,
+            Flaw::HandOffLastsFullTtl => req.terms.place_life = ttl,
+            Flaw::LockDelayIsIgnored => req.terms.lock_delay = Duration::ZERO,
+            Flaw::AllowsOnlyOneHolder if self.is_held_by_other(&req)? => {
                 return Ok(ClaimReply::Busy(Blocker::default()));
             }
-            Flaw::BeatLosesItsPlace if self.waits(&call)? => self.withdraw(&call)?,
+            Flaw::HeartbeatLosesPosition if self.is_queued(&req)? => self.withdraw(&req)?,
             _ => {}
         }
-        let wait = waits(&self.ledger.lock().unwrap().calls[&call.claim]);
-        let reply = self.claim(call.clone())?;
+        let wait = is_blocking(&self.state.lock().unwrap().last_requests[&req.claim]);
+        let reply = self.claim(req.clone())?;
         Ok(match (self.flaw, reply) {
-            (Flaw::BusyTakesAPlace, ClaimReply::Queued(by)) if !wait => ClaimReply::Busy(by),
+            (Flaw::BusyClaimIsQueued, ClaimReply::Queued(info)) if !wait => ClaimReply::Busy(info),
             (Flaw::ReleasedClaimIsGrantedAgain, ClaimReply::Stale) => {
-                ClaimReply::Granted(self.made_up_grant(&call))
+                ClaimReply::Granted(self.fake_grant(&req))
             }
-            (_, ClaimReply::Granted(grant)) => ClaimReply::Granted(self.bent(&call, grant, ttl)),
+            (_, ClaimReply::Granted(grant)) => {
+                ClaimReply::Granted(self.break_grant(&req, grant, ttl))
+            }
             (_, reply) => reply,
         })
     }
 
-    fn bent(&self, call: &Request, mut grant: Grant, ttl: Duration) -> Grant {
-        let mut ledger = self.ledger.lock().unwrap();
+    fn break_grant(&self, req: &Request, mut grant: Grant, ttl: Duration) -> Grant {
+        let mut state = self.state.lock().unwrap();
         grant.bound = LeaseSpan::FromSend(ttl);
         match self.flaw {
             Flaw::RepeatKeepsItsToken => {
-                grant.token = *ledger.first.entry(call.claim).or_insert(grant.token)
+                grant.token = *state.first_tokens.entry(req.claim).or_insert(grant.token)
             }
-            Flaw::TokensPerResource => grant.token = ledger.next(call.resource.as_str()),
-            Flaw::TokensPerClient => grant.token = ledger.next(&self.client.to_string()),
-            Flaw::AnswersTheRestOfThePlace => grant.bound = LeaseSpan::FromClaim(call.number),
+            Flaw::TokensPerResource => grant.token = state.next_token(req.resource.as_str()),
+            Flaw::TokensPerClient => grant.token = state.next_token(&self.client.to_string()),
+            Flaw::GrantEndsWithQueueEntry => grant.bound = LeaseSpan::FromClaim(req.number),
             Flaw::RenewalShortens => {
-                ledger.ends.insert(call.claim, self.world.now() + ttl);
+                state.expiries.insert(req.claim, self.world.now() + ttl);
             }
             _ => {}
         }
         grant
     }
 
-    fn broken_renew(&self, mut call: Request) -> Result<RenewReply, Error> {
-        let ttl = call.terms.ttl;
-        let told = self.ledger.lock().unwrap().calls.get(&call.claim).cloned();
+    fn broken_renew(&self, mut req: Request) -> Result<RenewReply, Error> {
+        let ttl = req.terms.ttl;
+        let last_claim = self.state.lock().unwrap().last_requests.get(&req.claim).cloned();
         match self.flaw {
             Flaw::RenewsWithoutOwnerCheck => {
-                if let Some(holder) = self.holder(&call.resource)? {
-                    call.claim = holder;
+                if let Some(holder) = self.holder(&req.resource)? {
+                    req.claim = holder;
                 }
             }
             Flaw::RenewalShortens => {
-                let end =
-                    self.ledger.lock().unwrap().ends.insert(call.claim, self.world.now() + ttl);
-                if end.is_some_and(|end| end < self.world.now()) {
+                let expiry =
+                    self.state.lock().unwrap().expiries.insert(req.claim, self.world.now() + ttl);
+                if expiry.is_some_and(|expiry| expiry < self.world.now()) {
                     return Ok(RenewReply::Lost);
                 }
             }
-            Flaw::ExpiresEarly => call.terms.ttl = ttl / 4,
-            Flaw::NeverExpires => call.terms.ttl = Duration::from_secs(86_400),
-            Flaw::LockDelayIsIgnored => call.terms.lock_delay = Duration::ZERO,
-            Flaw::DetachIsForgotten => call.operation = attached(call.operation),
-            Flaw::RenewalKeepsOnePermit => call.want = Want::new(1, u32::MAX).unwrap(),
-            Flaw::GrantsEverybody => {
+            Flaw::ExpiresEarly => req.terms.ttl = ttl / 4,
+            Flaw::NeverExpires => req.terms.ttl = Duration::from_secs(86_400),
+            Flaw::LockDelayIsIgnored => req.terms.lock_delay = Duration::ZERO,
+            Flaw::DetachIsForgotten => req.operation = without_detach(req.operation),
+            Flaw::RenewalKeepsOnePermit => req.want = Want::new(1, u32::MAX).unwrap(),
+            Flaw::GrantsEveryClaim => {
                 return Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(ttl))));
             }
             _ => {}
         }
-        let reply = self.renew(call)?;
-        match (self.flaw, reply, told) {
-            (Flaw::RenewalRevives, RenewReply::Lost, Some(mut again)) => {
-                again = waiting(again, false);
-                again.terms.ttl = ttl;
-                let revived = matches!(self.claim(again)?, ClaimReply::Granted(_));
+        let reply = self.renew(req)?;
+        match (self.flaw, reply, last_claim) {
+            (Flaw::RenewalRevives, RenewReply::Lost, Some(mut retry)) => {
+                retry = with_wait(retry, false);
+                retry.terms.ttl = ttl;
+                let revived = matches!(self.claim(retry)?, ClaimReply::Granted(_));
                 Ok(if revived {
                     RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(ttl)))
                 } else {
                     RenewReply::Lost
                 })
             }
-            (Flaw::SetsTheSameTokensAside, RenewReply::Renewed(renewed), _) => {
-                let mut ledger = self.ledger.lock().unwrap();
-                ledger.block = ledger.block.or(renewed.block);
+            (Flaw::ReservesSameTokensTwice, RenewReply::Renewed(renewed), _) => {
+                let mut state = self.state.lock().unwrap();
+                state.first_token_block = state.first_token_block.or(renewed.block);
                 Ok(RenewReply::Renewed(Renewed {
-                    block: ledger.block.filter(|_| renewed.block.is_some()),
+                    block: state.first_token_block.filter(|_| renewed.block.is_some()),
                     ..renewed
                 }))
             }
-            (Flaw::NeverSaysThatOthersWait, RenewReply::Renewed(renewed), _) => {
+            (Flaw::RenewalHidesWaiters, RenewReply::Renewed(renewed), _) => {
                 Ok(RenewReply::Renewed(Renewed { others_wait: false, ..renewed }))
             }
             (_, RenewReply::Renewed(renewed), _) => {
@@ -346,33 +343,33 @@ impl Broken {
         }
     }
 
-    fn broken_release(&self, mut call: Request, mode: ReleaseMode) -> Result<ReleaseReply, Error> {
+    fn broken_release(&self, mut req: Request, mode: ReleaseMode) -> Result<ReleaseReply, Error> {
         let cooldown = matches!(mode, ReleaseMode::Own { keep } if !keep.is_zero());
         match self.flaw {
             Flaw::ReleasesWithoutOwnerCheck => {
-                if let Some(holder) = self.holder(&call.resource)? {
-                    call.claim = holder;
+                if let Some(holder) = self.holder(&req.resource)? {
+                    req.claim = holder;
                 }
             }
             Flaw::WithdrawalIsForgotten => {
-                let inspection = self.look(&call.resource)?;
-                if inspection.waiters.iter().any(|waiter| waiter.claim == Some(call.claim)) {
+                let inspection = self.snapshot(&req.resource)?;
+                if inspection.waiters.iter().any(|waiter| waiter.claim == Some(req.claim)) {
                     return Ok(ReleaseReply::Released);
                 }
             }
             Flaw::MinHoldIsIgnored if cooldown => {
-                call = ending(call, ReleaseMode::Own { keep: Duration::ZERO })
+                req = releasing(req, ReleaseMode::Own { keep: Duration::ZERO })
             }
-            Flaw::LateReleaseKeepsOthersOut if cooldown => return self.haunt(call),
-            Flaw::RevokeIsAtOnce if mode == ReleaseMode::Revoke => {
-                call = ending(call, ReleaseMode::RevokeNow)
+            Flaw::LateReleaseStartsCooldown if cooldown => return self.force_cooldown(req),
+            Flaw::RevokeIsImmediate if mode == ReleaseMode::Revoke => {
+                req = releasing(req, ReleaseMode::RevokeNow)
             }
             Flaw::RevokeNowWaits if mode == ReleaseMode::RevokeNow => {
-                call = ending(call, ReleaseMode::Revoke)
+                req = releasing(req, ReleaseMode::Revoke)
             }
             _ => {}
         }
-        let reply = self.release(call)?;
+        let reply = self.release(req)?;
         Ok(match (self.flaw, reply) {
             (Flaw::SecondReleaseIsAbsent, ReleaseReply::Taken(_)) => ReleaseReply::Absent,
             (_, reply) => reply,
@@ -380,82 +377,82 @@ impl Broken {
     }
 
     /// Starts a cooldown even though the lease has already expired.
-    fn haunt(&self, call: Request) -> Result<ReleaseReply, Error> {
-        let mut again = self.ledger.lock().unwrap().calls[&call.claim].clone();
-        self.release(ending(call.clone(), ReleaseMode::RevokeNow))?;
-        again.terms.ttl = Duration::from_secs(60);
-        self.claim(again)?;
-        self.release(call)
+    fn force_cooldown(&self, req: Request) -> Result<ReleaseReply, Error> {
+        let mut retry = self.state.lock().unwrap().last_requests[&req.claim].clone();
+        self.release(releasing(req.clone(), ReleaseMode::RevokeNow))?;
+        retry.terms.ttl = Duration::from_secs(60);
+        self.claim(retry)?;
+        self.release(req)
     }
 
-    fn withdraw(&self, call: &Request) -> Result<(), Error> {
-        self.release(ending(call.clone(), ReleaseMode::Own { keep: Duration::ZERO })).map(|_| ())
+    fn withdraw(&self, req: &Request) -> Result<(), Error> {
+        self.release(releasing(req.clone(), ReleaseMode::Own { keep: Duration::ZERO })).map(|_| ())
     }
 
-    fn waits(&self, call: &Request) -> Result<bool, Error> {
-        let inspection = self.look(&call.resource)?;
-        Ok(inspection.waiters.iter().any(|waiter| waiter.claim == Some(call.claim)))
+    fn is_queued(&self, req: &Request) -> Result<bool, Error> {
+        let inspection = self.snapshot(&req.resource)?;
+        Ok(inspection.waiters.iter().any(|waiter| waiter.claim == Some(req.claim)))
     }
 
     /// Returns true if another claim holds the resource, with any number of permits.
-    fn holds(&self, call: &Request) -> Result<bool, Error> {
-        let holder = self.holder(&call.resource)?;
-        Ok(holder.is_some_and(|holder| holder != call.claim))
+    fn is_held_by_other(&self, req: &Request) -> Result<bool, Error> {
+        let holder = self.holder(&req.resource)?;
+        Ok(holder.is_some_and(|holder| holder != req.claim))
     }
 
     fn holder(&self, resource: &ResourceName) -> Result<Option<ClaimId>, Error> {
-        let inspection = self.look(resource)?;
+        let inspection = self.snapshot(resource)?;
         Ok(inspection.holders.first().and_then(|holder| holder.claim))
     }
 
-    fn end_all(&self) {
-        let ledger = self.ledger.lock().unwrap();
-        for call in ledger.calls.values().filter(|call| call.claim.client() == self.client) {
-            self.store.expire(&call.resource);
+    fn expire_own_holds(&self) {
+        let state = self.state.lock().unwrap();
+        for req in state.last_requests.values().filter(|req| req.claim.client() == self.client) {
+            self.store.expire(&req.resource);
         }
     }
 
-    fn made_up_grant(&self, call: &Request) -> Grant {
-        let mut ledger = self.ledger.lock().unwrap();
-        ledger.grants += 1;
-        let token = Token::new(0, ledger.grants).unwrap();
-        Grant { claim: call.claim, token, spare: 0, bound: LeaseSpan::FromSend(call.terms.ttl) }
+    fn fake_grant(&self, req: &Request) -> Grant {
+        let mut state = self.state.lock().unwrap();
+        state.grants += 1;
+        let token = Token::new(0, state.grants).unwrap();
+        Grant { claim: req.claim, token, spare: 0, bound: LeaseSpan::FromSend(req.terms.ttl) }
     }
 
-    fn named(&self, resource: &ResourceName) -> ResourceName {
+    fn mangle_name(&self, resource: &ResourceName) -> ResourceName {
         let name = resource.as_str();
-        let taken_for = match self.flaw {
+        let mangled = match self.flaw {
             Flaw::NamesFoldCase => name.to_lowercase(),
             Flaw::NamesAreTrimmed => name.trim().to_owned(),
-            Flaw::NamesAreCut => name.chars().take(250).collect(),
+            Flaw::NamesAreTruncated => name.chars().take(250).collect(),
             _ => name.to_owned(),
         };
-        ResourceName::new(&taken_for).unwrap()
+        ResourceName::new(&mangled).unwrap()
     }
 }
 
-fn ending(request: Request, mode: ReleaseMode) -> Request {
+fn releasing(request: Request, mode: ReleaseMode) -> Request {
     Request { operation: Operation::Release(mode), ..request }
 }
 
-fn waits(request: &Request) -> bool {
-    matches!(request.operation, Operation::Claim(ask) if ask.wait)
+fn is_blocking(request: &Request) -> bool {
+    matches!(request.operation, Operation::Claim(options) if options.wait)
 }
 
-fn waiting(mut request: Request, wait: bool) -> Request {
-    if let Operation::Claim(ask) = &mut request.operation {
-        ask.wait = wait;
+fn with_wait(mut request: Request, wait: bool) -> Request {
+    if let Operation::Claim(options) = &mut request.operation {
+        options.wait = wait;
     }
     request
 }
 
-fn attached(operation: Operation) -> Operation {
+fn without_detach(operation: Operation) -> Operation {
     let Operation::Renew { tokens, .. } = operation else { return operation };
     Operation::Renew { detached: false, tokens }
 }
 
-impl Ledger {
-    fn next(&mut self, counter: &str) -> Token {
+impl SharedState {
+    fn next_token(&mut self, counter: &str) -> Token {
         let last = self.counters.entry(counter.to_owned()).or_default();
         *last += 1;
         Token::new(0, *last).unwrap()

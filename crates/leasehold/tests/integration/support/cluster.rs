@@ -25,7 +25,7 @@ impl RedisCluster {
             node.query::<()>(&["CLUSTER", "SET-CONFIG-EPOCH", &(shard + 1).to_string()]);
         }
         for node in &cluster.nodes[1..] {
-            let (port, bus) = (cluster.nodes[0].port().to_string(), bus(&cluster.nodes[0]));
+            let (port, bus) = (cluster.nodes[0].port().to_string(), bus_port(&cluster.nodes[0]));
             node.query::<()>(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
         }
         cluster.wait_until(|node| {
@@ -33,8 +33,8 @@ impl RedisCluster {
             info.contains(&format!("cluster_known_nodes:{}\r", cluster.nodes.len()))
                 && info.contains("cluster_state:ok")
         });
-        for (at, node) in cluster.nodes[SHARDS..].iter().enumerate() {
-            let id: String = cluster.nodes[at % SHARDS].query(&["CLUSTER", "MYID"]);
+        for (index, node) in cluster.nodes[SHARDS..].iter().enumerate() {
+            let id: String = cluster.nodes[index % SHARDS].query(&["CLUSTER", "MYID"]);
             // The node may not know its primary's slots yet.
             cluster.wait_until_node(node, |node| {
                 redis::cmd("CLUSTER").arg("REPLICATE").arg(&id).exec(&mut node.connection()).is_ok()
@@ -73,9 +73,9 @@ impl RedisCluster {
     }
 
     fn wait_until_node(&self, node: &RedisServer, ready: impl Fn(&RedisServer) -> bool) {
-        let until = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_secs(60);
         while !ready(node) {
-            assert!(Instant::now() < until, "the cluster did not form");
+            assert!(Instant::now() < deadline, "the cluster did not form");
             sleep(Duration::from_millis(20));
         }
     }
@@ -87,45 +87,46 @@ impl RedisCluster {
     }
 
     /// Returns a resource name that maps to `shard`, unless slots have moved.
-    pub fn name_on(&self, shard: usize, number: usize) -> String {
-        let names = (0..).map(|at| format!("r{number}-{at}"));
-        let on = |name: &String| usize::from(slot(&format!("leasehold:{name}"))) * SHARDS / SLOTS;
-        names.into_iter().find(|name| on(name) == shard).unwrap()
+    pub fn name_on_shard(&self, shard: usize, number: usize) -> String {
+        let names = (0..).map(|suffix| format!("r{number}-{suffix}"));
+        let shard_of =
+            |name: &String| usize::from(slot(&format!("leasehold:{name}"))) * SHARDS / SLOTS;
+        names.into_iter().find(|name| shard_of(name) == shard).unwrap()
     }
 
     /// Returns each slot range as `node` sees it: first slot, last slot and index of the primary.
-    fn ranges(&self, seen_by: &RedisServer) -> Vec<(u16, u16, usize)> {
-        let ranges: Vec<(u16, u16, Vec<redis::Value>)> = seen_by
+    fn slot_ranges(&self, node: &RedisServer) -> Vec<(u16, u16, usize)> {
+        let entries: Vec<(u16, u16, Vec<redis::Value>)> = node
             .query::<Vec<Vec<redis::Value>>>(&["CLUSTER", "SLOTS"])
             .into_iter()
             .map(|mut range| {
                 let redis::Value::Array(primary) = range.swap_remove(2) else {
                     panic!("{range:?}")
                 };
-                let number = |value: &redis::Value| redis::from_redis_value_ref(value).unwrap();
-                (number(&range[0]), number(&range[1]), primary)
+                let to_slot = |value: &redis::Value| redis::from_redis_value_ref(value).unwrap();
+                (to_slot(&range[0]), to_slot(&range[1]), primary)
             })
             .collect();
-        let at = |primary: &[redis::Value]| {
+        let index_of = |primary: &[redis::Value]| {
             let port: u16 = redis::from_redis_value_ref(&primary[1]).unwrap();
-            self.nodes.iter().position(|node| node.port() == port).unwrap()
+            self.nodes.iter().position(|other| other.port() == port).unwrap()
         };
-        ranges.iter().map(|(first, last, primary)| (*first, *last, at(primary))).collect()
+        entries.iter().map(|(first, last, primary)| (*first, *last, index_of(primary))).collect()
     }
 
     pub fn primaries(&self) -> std::collections::BTreeSet<usize> {
-        self.ranges(&self.nodes[0]).into_iter().map(|(.., node)| node).collect()
+        self.slot_ranges(&self.nodes[0]).into_iter().map(|(.., node)| node).collect()
     }
 
     /// Moves a slot with all its keys, one key at a time, as `redis-cli --cluster reshard` does.
     pub fn move_slot(&self, slot: u16, from: usize, to: usize) {
-        self.begin_to_move(slot, from, to);
-        self.move_keys(slot, from, to);
+        self.start_migration(slot, from, to);
+        self.finish_migration(slot, from, to);
     }
 
     /// Starts a migration, during which each key of the slot may be on either node.
-    pub fn begin_to_move(&self, slot: u16, from: usize, to: usize) {
-        let id = |at: usize| self.nodes[at].query::<String>(&["CLUSTER", "MYID"]);
+    pub fn start_migration(&self, slot: u16, from: usize, to: usize) {
+        let id = |index: usize| self.nodes[index].query::<String>(&["CLUSTER", "MYID"]);
         let (slot, from_id, to_id) = (slot.to_string(), id(from), id(to));
         let (source, target) = (&self.nodes[from], &self.nodes[to]);
         target.query::<()>(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from_id]);
@@ -133,7 +134,7 @@ impl RedisCluster {
     }
 
     /// Moves the keys, then assigns the slot to the target node.
-    pub fn move_keys(&self, slot: u16, from: usize, to: usize) {
+    pub fn finish_migration(&self, slot: u16, from: usize, to: usize) {
         let to_id: String = self.nodes[to].query(&["CLUSTER", "MYID"]);
         let (slot, source, target) = (slot.to_string(), &self.nodes[from], &self.nodes[to]);
         let port = target.port().to_string();
@@ -154,7 +155,7 @@ impl RedisCluster {
     }
 }
 
-fn bus(node: &RedisServer) -> String {
+fn bus_port(node: &RedisServer) -> String {
     let mut config: Vec<String> = node.query(&["CONFIG", "GET", "cluster-port"]);
     config.pop().unwrap()
 }

@@ -62,7 +62,7 @@ impl Database {
     }
 
     /// Returns a counter that increases with each commit that writes.
-    pub fn commits(&self) -> u64 {
+    pub fn commit_count(&self) -> u64 {
         let rows = self.query(match self {
             Database::Mysql(_) => "SHOW GLOBAL STATUS LIKE 'Com_insert'",
             _ => "SELECT txid_current()",
@@ -72,7 +72,7 @@ impl Database {
 
     /// Runs each guard's transaction check in a transaction that stays open until the result is
     /// dropped. On MySQL, it also takes the gap lock that covers the name `gap:`.
-    pub async fn block(&self, guards: &[Guard]) -> Box<dyn Any> {
+    pub async fn lock_rows(&self, guards: &[Guard]) -> Box<dyn Any> {
         macro_rules! check_all {
             ($connection:expr) => {{
                 let mut connection = $connection.await.unwrap();

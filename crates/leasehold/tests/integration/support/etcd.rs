@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 /// Opens an isolated store: a fresh prefix on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<EtcdServer> = OnceLock::new();
-    static PREFIXES: AtomicU32 = AtomicU32::new(0);
-    let prefix = format!("p{}/", PREFIXES.fetch_add(1, Ordering::Relaxed));
+    static NEXT_PREFIX: AtomicU32 = AtomicU32::new(0);
+    let prefix = format!("p{}/", NEXT_PREFIX.fetch_add(1, Ordering::Relaxed));
     let server = SERVER.get_or_init(|| {
         let server = EtcdServer::start_with(&["--bcrypt-cost", "4"]);
         server.enable_auth("p");
@@ -47,7 +47,7 @@ impl Store for Fixture {
     }
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
-        let left = self.server.ctl(&[
+        let keys = self.server.ctl(&[
             "--user",
             "root:secret",
             "get",
@@ -55,6 +55,6 @@ impl Store for Fixture {
             "--keys-only",
             &format!("{}r/{resource}\n", self.prefix),
         ]);
-        Box::pin(async { left })
+        Box::pin(async { keys })
     }
 }

@@ -28,10 +28,10 @@ impl Store for Fixture {
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
             // The suites use leases of up to several hours.
-            let second = format!("memory:{} database?access_lease_ms=86400000", self.name);
-            let first = format!("memory:{}", self.name);
+            let backup = format!("memory:{} database?access_lease_ms=86400000", self.name);
+            let primary = format!("memory:{}", self.name);
             let engine =
-                open_with_fallback(&first, (second.into(), Timing::default()), context).await;
+                open_with_fallback(&primary, (backup.into(), Timing::default()), context).await;
             engine.unwrap_or_else(|error| panic!("both stores must open: {error}"))
         })
     }
@@ -42,8 +42,8 @@ impl Store for Fixture {
             let events = leasehold::engine::EventSender::new(|_| {});
             let store =
                 MemoryStore::named(&self.name).engine(Context { world, client: 1, about, events });
-            let left = store.inspect(resource.clone(), Instant::FAR).await.unwrap();
-            left.holders.iter().chain(&left.waiters).map(|claim| format!("{claim:?}")).collect()
+            let lock = store.inspect(resource.clone(), Instant::FAR).await.unwrap();
+            lock.holders.iter().chain(&lock.waiters).map(|claim| format!("{claim:?}")).collect()
         })
     }
 }

@@ -34,9 +34,9 @@ impl Store for Fixture {
     }
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
-        let note = format!("\"leasehold/name\": {:?}", resource.as_str());
+        let text = format!("\"leasehold/name\": {:?}", resource.as_str());
         let leases = self.server.leases("default", ["GET", "", ""]);
-        let left = leases.lines().filter(|line| line.contains(&note)).map(str::to_owned).collect();
-        Box::pin(async { left })
+        let hits = leases.lines().filter(|line| line.contains(&text)).map(str::to_owned).collect();
+        Box::pin(async { hits })
     }
 }

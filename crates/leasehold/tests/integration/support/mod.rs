@@ -24,7 +24,7 @@ pub mod redis;
 pub mod redis_client;
 #[cfg(feature = "redis")]
 pub mod redlock;
-pub mod scenes;
+pub mod scenarios;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 #[cfg(feature = "zookeeper")]

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Returns the SQL that creates the table, and a user with the privileges that the manual lists.
-fn statements(database: &str) -> String {
-    let rights = include_str!("../../../../../docs/stores/mysql.md")
+fn setup_sql(database: &str) -> String {
+    let grants = include_str!("../../../../../docs/stores/mysql.md")
         .split("```sql\n")
         .nth(1)
         .unwrap()
@@ -20,17 +20,17 @@ fn statements(database: &str) -> String {
         .unwrap();
     let table = include_str!("../../../src/engines/mysql/sql/schema.sql");
     format!(
-        "CREATE USER IF NOT EXISTS app; CREATE DATABASE {database}; USE {database}; {table}{rights}"
+        "CREATE USER IF NOT EXISTS app; CREATE DATABASE {database}; USE {database}; {table}{grants}"
     )
 }
 
 /// Opens an isolated store: a fresh database on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<MysqlServer> = OnceLock::new();
-    static DATABASES: AtomicU32 = AtomicU32::new(0);
+    static NEXT_DATABASE: AtomicU32 = AtomicU32::new(0);
     let server = SERVER.get_or_init(MysqlServer::start);
-    let database = format!("d{}", DATABASES.fetch_add(1, Ordering::Relaxed));
-    server.query(&statements(&database));
+    let database = format!("d{}", NEXT_DATABASE.fetch_add(1, Ordering::Relaxed));
+    server.query(&setup_sql(&database));
     Fixture { server, database, world: World::with_thread("mysql").unwrap() }
 }
 
@@ -57,9 +57,9 @@ impl Store for Fixture {
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         let name: String = resource.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
         let table = format!("{}.leasehold_lock", self.database);
-        let left = self
+        let rows = self
             .server
             .query(&format!("SELECT body FROM {table} WHERE name = x'{name}' AND body <> ''"));
-        Box::pin(async { left })
+        Box::pin(async { rows })
     }
 }

@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 /// Opens an isolated store: a fresh folder on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<MinioServer> = OnceLock::new();
-    static FOLDERS: AtomicU32 = AtomicU32::new(0);
-    let folder = format!("/f{}", FOLDERS.fetch_add(1, Ordering::Relaxed));
+    static NEXT_FOLDER: AtomicU32 = AtomicU32::new(0);
+    let folder = format!("/f{}", NEXT_FOLDER.fetch_add(1, Ordering::Relaxed));
     let server = SERVER.get_or_init(MinioServer::start);
     Fixture { url: server.url_at(server.port(), &folder), world: World::with_thread("s3").unwrap() }
 }

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Returns the SQL that creates the schema and grants the privileges that the manual lists.
-fn statements(schema: &str) -> String {
-    let rights = include_str!("../../../../../docs/stores/postgres.md")
+fn setup_sql(schema: &str) -> String {
+    let grants = include_str!("../../../../../docs/stores/postgres.md")
         .split("```sql\n")
         .nth(1)
         .unwrap()
@@ -24,7 +24,7 @@ fn statements(schema: &str) -> String {
     )
     .replace("{schema}", schema);
     tables
-        + &rights
+        + &grants
             .replace("SCHEMA leasehold", &format!("SCHEMA {schema}"))
             .replace("leasehold.", &format!("{schema}."))
 }
@@ -32,14 +32,14 @@ fn statements(schema: &str) -> String {
 /// Opens an isolated store: a fresh schema on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<PostgresServer> = OnceLock::new();
-    static SCHEMAS: AtomicU32 = AtomicU32::new(0);
-    let schema = format!("s{}", SCHEMAS.fetch_add(1, Ordering::Relaxed));
+    static NEXT_SCHEMA: AtomicU32 = AtomicU32::new(0);
+    let schema = format!("s{}", NEXT_SCHEMA.fetch_add(1, Ordering::Relaxed));
     let server = SERVER.get_or_init(|| {
         let server = PostgresServer::start();
         server.query("CREATE USER app");
         server
     });
-    server.query(&statements(&schema));
+    server.query(&setup_sql(&schema));
     Fixture { server, schema, world: World::with_thread("postgres").unwrap() }
 }
 
@@ -69,10 +69,10 @@ impl Store for Fixture {
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         let name = resource.as_str().replace('\'', "''");
-        let left = self.server.query(&format!(
+        let rows = self.server.query(&format!(
             "SELECT body FROM {}.lock WHERE name = '{name}' AND body <> ''",
             self.schema
         ));
-        Box::pin(async { left })
+        Box::pin(async { rows })
     }
 }

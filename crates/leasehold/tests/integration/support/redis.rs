@@ -36,11 +36,11 @@ impl Store for Fixture {
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         let keys = Space::new(Space::DEFAULT_PREFIX).unwrap().keys(resource);
-        let left = [keys.lock, keys.queue, keys.places]
+        let existing = [keys.lock, keys.queue, keys.places]
             .into_iter()
             .filter(|key| self.server.query::<u32>(&["EXISTS", key]) > 0);
-        let left = left.collect();
-        Box::pin(async { left })
+        let existing = existing.collect();
+        Box::pin(async { existing })
     }
 }
 
@@ -52,7 +52,7 @@ pub fn call_script(server: &RedisServer, call: &Call) -> redis::Value {
 }
 
 /// Returns how often each command was called, by clients and by scripts.
-pub fn requests(server: &RedisServer) -> HashMap<String, u64> {
+pub fn call_counts(server: &RedisServer) -> HashMap<String, u64> {
     let text: String = server.query(&["INFO", "commandstats"]);
     let lines =
         text.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(":calls="));
@@ -61,8 +61,8 @@ pub fn requests(server: &RedisServer) -> HashMap<String, u64> {
         .collect()
 }
 
-pub fn count(requests: &HashMap<String, u64>, command: &str) -> u64 {
-    requests.get(command).copied().unwrap_or(0)
+pub fn count(counts: &HashMap<String, u64>, command: &str) -> u64 {
+    counts.get(command).copied().unwrap_or(0)
 }
 
 /// Returns all keys except the token counter and the client registry.
@@ -70,7 +70,7 @@ pub fn residue(server: &RedisServer) -> Vec<String> {
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let clients = space.clients();
     let keys: Vec<String> = server.query(&["KEYS", "*"]);
-    let ours =
+    let is_metadata =
         |key: &String| *key == space.counter() || key.starts_with(clients.trim_end_matches('s'));
-    keys.into_iter().filter(|key| !ours(key)).collect()
+    keys.into_iter().filter(|key| !is_metadata(key)).collect()
 }

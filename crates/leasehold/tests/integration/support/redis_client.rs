@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// How long a test waits for an expected reply, event or condition.
-pub const PATIENCE: Duration = Duration::from_secs(20);
-pub const PLAIN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub const NO_COOLDOWN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
 
 /// Returns lease terms under which nothing expires during a test.
-pub fn lasting() -> LeaseTerms {
+pub fn long_terms() -> LeaseTerms {
     let second = Duration::from_secs(1);
     LeaseTerms {
         ttl: second * 90,
@@ -36,78 +36,78 @@ pub struct Client {
     pub redis: Arc<RedisEngine>,
     pub world: World,
     pub id: u64,
-    inbox: UnboundedReceiver<Event>,
+    events: UnboundedReceiver<Event>,
 }
 
 impl Client {
-    pub async fn join(url: &str) -> Client {
-        Client::try_join(url)
+    pub async fn open(url: &str) -> Client {
+        Client::try_open(url)
             .await
             .unwrap_or_else(|error| panic!("the server must be reachable: {error}"))
     }
 
-    pub async fn try_join(url: &str) -> Result<Client, Error> {
-        Client::join_with(url, RedisOptions::new()).await
+    pub async fn try_open(url: &str) -> Result<Client, Error> {
+        Client::open_with(url, RedisOptions::new()).await
     }
 
-    pub async fn join_with(url: &str, options: RedisOptions) -> Result<Client, Error> {
+    pub async fn open_with(url: &str, options: RedisOptions) -> Result<Client, Error> {
         let world = World::with_thread("redis").unwrap();
         let id = world.random();
-        let about = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
+        let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
         let mut opened = None;
         let open = async |context| {
             let redis = RedisEngine::connect(url, options, context).await?;
             Ok(opened.insert(redis).clone() as Arc<dyn Engine>)
         };
-        let (engine, inbox) = Requester::open((&world, id, about), open).await?;
+        let (engine, events) = Requester::open((&world, id, info), open).await?;
         let redis = opened.expect("the closure has opened the engine");
-        Ok(Client { engine, redis, world, id, inbox })
+        Ok(Client { engine, redis, world, id, events })
     }
 
-    pub fn fresh(&self) -> ClaimId {
+    pub fn new_id(&self) -> ClaimId {
         ClaimId::new(self.id, self.world.random())
     }
 
-    pub fn within(&self, span: Duration) -> Instant {
-        self.world.now() + span
+    pub fn deadline(&self, timeout: Duration) -> Instant {
+        self.world.now() + timeout
     }
 
     /// Builds claim request number `no`. A task awaits the first; later ones are driver retries.
-    pub fn call(&self, resource: &str, claim: ClaimId, (no, wait): (u32, bool)) -> Request {
-        let ask = ClaimOptions { no: ReqNo(no), first: no == 1, wait, spare: 0 };
-        Request { awaited: no == 1, ..self.request(resource, claim, Operation::Claim(ask)) }
+    pub fn claim_req(&self, resource: &str, claim: ClaimId, (no, wait): (u32, bool)) -> Request {
+        let options = ClaimOptions { no: ReqNo(no), first: no == 1, wait, spare: 0 };
+        Request { awaited: no == 1, ..self.request(resource, claim, Operation::Claim(options)) }
     }
 
     pub fn request(&self, resource: &str, claim: ClaimId, operation: Operation) -> Request {
         Request {
-            deadline: self.within(PATIENCE),
-            ..Request::new(name(resource), claim, lasting(), operation)
+            deadline: self.deadline(TIMEOUT),
+            ..Request::new(name(resource), claim, long_terms(), operation)
         }
     }
 
-    pub async fn ask(
+    pub async fn claim(
         &self,
         resource: &str,
         claim: ClaimId,
         (no, wait): (u32, bool),
     ) -> Result<ClaimReply, Error> {
-        self.engine.claim(self.call(resource, claim, (no, wait))).await
+        self.engine.claim(self.claim_req(resource, claim, (no, wait))).await
     }
 
     /// Sends a new claim, which must be granted immediately.
     pub async fn hold(&self, resource: &str) -> (ClaimId, Token) {
-        let claim = self.fresh();
-        match self.ask(resource, claim, (1, true)).await.unwrap() {
+        let claim = self.new_id();
+        match self.claim(resource, claim, (1, true)).await.unwrap() {
             ClaimReply::Granted(grant) => (claim, grant.token),
             other => panic!("{resource} must be granted, got {other:?}"),
         }
     }
 
     /// Sends a new claim, which must be queued. Returns its id and the number of its last request.
-    pub async fn wait_for(&self, resource: &str) -> (ClaimId, ReqNo) {
-        let claim = self.fresh();
+    pub async fn enqueue(&self, resource: &str) -> (ClaimId, ReqNo) {
+        let claim = self.new_id();
         for no in 1..=2 {
-            if let ClaimReply::Queued(_) = self.ask(resource, claim, (no, true)).await.unwrap() {
+            if let ClaimReply::Queued(_) = self.claim(resource, claim, (no, true)).await.unwrap() {
                 return (claim, ReqNo(no));
             }
         }
@@ -115,10 +115,10 @@ impl Client {
     }
 
     pub async fn renew(&self, resource: &str, claim: ClaimId) -> Result<RenewReply, Error> {
-        self.renew_as(resource, claim, false).await
+        self.renew_with(resource, claim, false).await
     }
 
-    pub async fn renew_as(
+    pub async fn renew_with(
         &self,
         resource: &str,
         claim: ClaimId,
@@ -130,51 +130,51 @@ impl Client {
     }
 
     pub async fn release(&self, resource: &str, claim: ClaimId) -> Result<ReleaseReply, Error> {
-        self.release_as(resource, claim, false).await
+        self.release_with(resource, claim, false).await
     }
 
     /// `awaited` is true for `guard.release().await`, and false for a dropped guard.
-    pub async fn release_as(
+    pub async fn release_with(
         &self,
         resource: &str,
         claim: ClaimId,
         awaited: bool,
     ) -> Result<ReleaseReply, Error> {
-        let request = self.request(resource, claim, Operation::Release(PLAIN));
+        let request = self.request(resource, claim, Operation::Release(NO_COOLDOWN));
         self.engine.release(Request { awaited, ..request }).await
     }
 
     /// Waits for the first event that `filter` accepts.
-    pub async fn hear<T>(&mut self, what: &str, pick: impl Fn(Event) -> Option<T>) -> T {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+    pub async fn recv<T>(&mut self, label: &str, filter: impl Fn(Event) -> Option<T>) -> T {
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
-            let notice = tokio::time::timeout_at(deadline, self.inbox.recv()).await;
-            let notice = notice.unwrap_or_else(|_| panic!("timed out after {PATIENCE:?}: {what}"));
-            if let Some(found) = pick(notice.expect("the engine keeps the channel open")) {
+            let event = tokio::time::timeout_at(deadline, self.events.recv()).await;
+            let event = event.unwrap_or_else(|_| panic!("timed out after {TIMEOUT:?}: {label}"));
+            if let Some(found) = filter(event.expect("the engine keeps the channel open")) {
                 return found;
             }
         }
     }
 
-    pub async fn hear_grant(&mut self, claim: ClaimId) -> Grant {
-        let pick = |notice| match notice {
+    pub async fn recv_grant(&mut self, claim: ClaimId) -> Grant {
+        let filter = |event| match event {
             Event::Granted(grant) if grant.claim == claim => Some(grant),
             _ => None,
         };
-        self.hear("a pushed grant", pick).await
+        self.recv("a pushed grant", filter).await
     }
 
     /// Waits until the engine has reconnected, which it reports to each of its claims.
-    pub async fn hear_reconnect(&mut self) {
-        self.hear("a reconnect", |event| matches!(event, Event::AskAgain(_)).then_some(())).await;
+    pub async fn recv_reconnect(&mut self) {
+        self.recv("a reconnect", |event| matches!(event, Event::AskAgain(_)).then_some(())).await;
     }
 }
 
 /// Polls until `condition` is true.
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+pub async fn eventually(label: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(tokio::time::Instant::now() < deadline, "{label}: not within {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -68,10 +68,10 @@ impl Servers {
         let QuorumKeys { lock, gate, .. } =
             QuorumKeys::new(&Space::new(Space::DEFAULT_PREFIX).unwrap(), resource);
         let keys = [lock, gate.lock, gate.queue, gate.places];
-        let left = self
+        let existing = self
             .0
             .iter()
             .flat_map(|server| keys.iter().filter(|key| server.query::<u32>(&["EXISTS", key]) > 0));
-        left.cloned().collect()
+        existing.cloned().collect()
     }
 }

@@ -46,7 +46,7 @@ impl Database {
     }
 
     /// Opens the database directly, without an engine.
-    pub fn raw(&self) -> Connection {
+    pub fn raw_connection(&self) -> Connection {
         Connection::open(self.path()).unwrap()
     }
 }
@@ -62,15 +62,15 @@ impl Store for Database {
     }
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
-        let rows = self.raw();
-        let mut left = Vec::new();
+        let conn = self.raw_connection();
+        let mut entries = Vec::new();
         for table in ["holder", "waiter"] {
-            let mut found =
-                rows.prepare(&format!("SELECT claim FROM {table} WHERE resource = ?1")).unwrap();
+            let mut query =
+                conn.prepare(&format!("SELECT claim FROM {table} WHERE resource = ?1")).unwrap();
             let claims =
-                found.query_map([resource.as_str()], |row| row.get::<_, String>(0)).unwrap();
-            left.extend(claims.map(|claim| format!("{table} {}", claim.unwrap())));
+                query.query_map([resource.as_str()], |row| row.get::<_, String>(0)).unwrap();
+            entries.extend(claims.map(|claim| format!("{table} {}", claim.unwrap())));
         }
-        Box::pin(async { left })
+        Box::pin(async { entries })
     }
 }

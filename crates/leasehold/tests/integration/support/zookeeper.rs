@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 /// Opens an isolated store: a fresh path on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<ZookeeperServer> = OnceLock::new();
-    static PATHS: AtomicU32 = AtomicU32::new(0);
-    let path = format!("/p{}", PATHS.fetch_add(1, Ordering::Relaxed));
+    static NEXT_PATH: AtomicU32 = AtomicU32::new(0);
+    let path = format!("/p{}", NEXT_PATH.fetch_add(1, Ordering::Relaxed));
     Fixture {
         server: SERVER.get_or_init(ZookeeperServer::start),
         path,
@@ -42,11 +42,11 @@ impl Store for Fixture {
     }
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_:".contains(&byte);
-        let escaped = |byte: u8| {
-            if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_:".contains(&byte);
+        let escape = |byte: u8| {
+            if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
         };
-        let name: String = resource.as_str().bytes().map(escaped).collect();
+        let name: String = resource.as_str().bytes().map(escape).collect();
         let data = self.server.data(&format!("{}/leasehold/{name}", self.path));
         Box::pin(async { if data.is_empty() { Vec::new() } else { vec![data] } })
     }

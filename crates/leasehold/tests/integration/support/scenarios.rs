@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 pub const TTL: Duration = Duration::from_secs(2);
 
 /// Returns the kind and message of the error with which connecting to `url` must fail.
-pub async fn refused(url: &str) -> (ErrorKind, String) {
+pub async fn open_error(url: &str) -> (ErrorKind, String) {
     let error = Client::connect(url).await.expect_err("the client must not connect");
     (error.kind(), error.to_string())
 }
@@ -25,12 +25,12 @@ pub async fn acquire(client: &Client, name: &str) -> Guard {
 }
 
 /// Waits until the store has no holders or waiters. An orphaned lock would outlast the timeout.
-pub async fn nothing_is_left(url: &str) {
+pub async fn assert_no_locks(url: &str) {
     let client = Client::connect(url).await.unwrap();
-    let begun = Instant::now();
+    let start = Instant::now();
     while !client.list().await.unwrap().is_empty() {
         assert!(
-            begun.elapsed() < TTL / 2,
+            start.elapsed() < TTL / 2,
             "a lock was left behind: {:?}",
             client.list().await.unwrap()
         );
@@ -39,25 +39,25 @@ pub async fn nothing_is_left(url: &str) {
 }
 
 /// Polls `condition` until it is true. Panics with `message` after 20 seconds.
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so().await {
-        assert!(begun.elapsed() < Duration::from_secs(20), "{what}");
+pub async fn until(message: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let start = Instant::now();
+    while !condition().await {
+        assert!(start.elapsed() < Duration::from_secs(20), "{message}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// A dead reader expires although every writing client is too short-lived to time its lease.
-pub async fn a_dead_reader_expires_while_short_lived_clients_write(url: &str) {
+pub async fn expire_dead_reader(url: &str) {
     let lock = async || Client::connect(url).await.unwrap().rw_lock("prices").unwrap();
     let dead = lock().await.read().ttl(TTL * 2).acquire().await.unwrap().detach().await.unwrap();
-    let begun = Instant::now();
+    let start = Instant::now();
     let writer = loop {
         lock().await.read().acquire().await.unwrap().release().await.unwrap();
         if let Some(writer) = lock().await.write().try_acquire().await.unwrap() {
             break writer;
         }
-        assert!(begun.elapsed() < Duration::from_secs(40), "the dead reader still holds");
+        assert!(start.elapsed() < Duration::from_secs(40), "the dead reader still holds");
         tokio::time::sleep(Duration::from_millis(300)).await;
     };
     assert!(writer.token() > dead.token);
@@ -66,32 +66,32 @@ pub async fn a_dead_reader_expires_while_short_lived_clients_write(url: &str) {
 
 /// Four clients contend for one lock while `inject_fault` is called every 100 ms. The lock never
 /// has two holders, every client gets it, and nothing is left in the store.
-pub fn take_turns(url: &str, disturb: impl Fn()) {
+pub fn take_turns(url: &str, inject_fault: impl Fn()) {
     let runtime = Runtime::new().unwrap();
-    let (inside, over) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (held, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let tasks: Vec<_> = (0..4)
         .map(|_| {
             let client = runtime.block_on(Client::connect(url)).unwrap();
-            runtime.spawn(hold_again_and_again(client, Arc::clone(&inside), Arc::clone(&over)))
+            runtime.spawn(hold_repeatedly(client, Arc::clone(&held), Arc::clone(&stop)))
         })
         .collect();
     for _ in 0..40 {
         sleep(Duration::from_millis(100));
-        disturb();
+        inject_fault();
     }
-    over.store(true, Ordering::Release);
+    stop.store(true, Ordering::Release);
     for task in tasks {
         let grants = runtime.block_on(task).unwrap();
         assert!(grants > 0, "every client must get the lock");
     }
-    runtime.block_on(nothing_is_left(url));
+    runtime.block_on(assert_no_locks(url));
 }
 
 /// Returns a fault that freezes the leader for a second, once, and then waits for recovery.
-pub fn freeze_the_leader(leader: impl Fn() -> usize, signal: impl Fn(usize, Signal)) -> impl Fn() {
-    let begun = Cell::new(false);
+pub fn freeze_leader(leader: impl Fn() -> usize, signal: impl Fn(usize, Signal)) -> impl Fn() {
+    let has_run = Cell::new(false);
     move || {
-        if !begun.replace(true) {
+        if !has_run.replace(true) {
             let leader = leader();
             signal(leader, Signal::STOP);
             sleep(Duration::from_secs(1));
@@ -101,17 +101,13 @@ pub fn freeze_the_leader(leader: impl Fn() -> usize, signal: impl Fn(usize, Sign
     }
 }
 
-async fn hold_again_and_again(
-    client: Client,
-    inside: Arc<AtomicBool>,
-    over: Arc<AtomicBool>,
-) -> u32 {
+async fn hold_repeatedly(client: Client, held: Arc<AtomicBool>, stop: Arc<AtomicBool>) -> u32 {
     let mut grants = 0;
-    while !over.load(Ordering::Acquire) {
+    while !stop.load(Ordering::Acquire) {
         let guard = acquire(&client, "a").await;
-        assert!(!inside.swap(true, Ordering::AcqRel), "two clients hold the lock");
+        assert!(!held.swap(true, Ordering::AcqRel), "two clients hold the lock");
         tokio::time::sleep(Duration::from_millis(1)).await;
-        inside.store(false, Ordering::Release);
+        held.store(false, Ordering::Release);
         // A release whose connection was killed is retried in the background.
         let _ = guard.release().await;
         grants += 1;
@@ -128,29 +124,29 @@ pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     signal(Signal::STOP);
     // The server's last thread stops slightly later.
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let begun = Instant::now();
-    let refused = client.mutex("b").unwrap().acquire_timeout(Duration::from_millis(500)).await;
-    assert!(refused.is_err() || refused.unwrap().is_none());
-    assert!(begun.elapsed() < Duration::from_secs(1), "the caller's timeout must apply");
+    let start = Instant::now();
+    let result = client.mutex("b").unwrap().acquire_timeout(Duration::from_millis(500)).await;
+    assert!(result.is_err() || result.unwrap().is_none());
+    assert!(start.elapsed() < Duration::from_secs(1), "the caller's timeout must apply");
     tokio::time::sleep(TTL).await;
     assert_eq!(guard.state(), GuardState::Lost);
     signal(Signal::CONT);
     let next = acquire(&client, "a").await;
     assert!(next.token() > guard.token());
     next.release().await.unwrap();
-    nothing_is_left(url).await;
+    assert_no_locks(url).await;
 }
 
 /// A partitioned holder's guard reports the loss before another client can acquire the lock.
-pub fn lose_a_holder(url: &str, through_proxy: &str, proxy: &Proxy) {
+pub fn isolate_holder(url: &str, proxy_url: &str, proxy: &Proxy) {
     let runtime = Runtime::new().unwrap();
-    let holder = runtime.block_on(Client::connect(through_proxy)).unwrap();
-    let rival = runtime.block_on(Client::connect(url)).unwrap();
+    let holder = runtime.block_on(Client::connect(proxy_url)).unwrap();
+    let contender = runtime.block_on(Client::connect(url)).unwrap();
     for run in 0..3 {
         let guard = runtime.block_on(acquire(&holder, "a"));
-        let (rival, old) = (rival.clone(), guard.clone());
+        let (contender, old) = (contender.clone(), guard.clone());
         let waiting = runtime.spawn(async move {
-            let next = acquire(&rival, "a").await;
+            let next = acquire(&contender, "a").await;
             assert_eq!(old.state(), GuardState::Lost);
             assert!(next.token() > old.token());
             next.release().await.unwrap();
@@ -161,13 +157,13 @@ pub fn lose_a_holder(url: &str, through_proxy: &str, proxy: &Proxy) {
         runtime.block_on(waiting).unwrap();
         proxy.black_hole(false);
     }
-    runtime.block_on(nothing_is_left(url));
+    runtime.block_on(assert_no_locks(url));
 }
 
 /// The store executes a renewal, but the connection is reset before the reply. The lock stays held.
-pub async fn lose_a_renewal(url: &str, through_proxy: &str, proxy: &Proxy) {
+pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
     let label = "worker of the renewal";
-    let holder = Client::builder().label(label.to_owned()).connect(through_proxy).await.unwrap();
+    let holder = Client::builder().label(label.to_owned()).connect(proxy_url).await.unwrap();
     let other = Client::connect(url).await.unwrap();
     let guard = holder.mutex("a").unwrap().ttl(TTL * 3).acquire().await.unwrap();
     // Only write requests contain the label.
@@ -178,11 +174,11 @@ pub async fn lose_a_renewal(url: &str, through_proxy: &str, proxy: &Proxy) {
     assert_eq!(guard.state(), GuardState::Held);
     assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
     guard.release().await.unwrap();
-    nothing_is_left(url).await;
+    assert_no_locks(url).await;
 }
 
 /// A holder and a waiter survive when the server stops abruptly and restarts with its data.
-pub async fn outlive_a_restart(url: &str, restart: impl AsyncFnOnce()) {
+pub async fn survive_restart(url: &str, restart: impl AsyncFnOnce()) {
     let (holder, waiter) =
         (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
     // A server may take seconds to start. The next renewal then shows that the lock is still held.
@@ -192,10 +188,10 @@ pub async fn outlive_a_restart(url: &str, restart: impl AsyncFnOnce()) {
     restart().await;
     let mut shortest = Duration::MAX;
     until("no renewal", async || {
-        let Ok(seen) = holder.inspect("a").await else { return false };
-        let left = seen.holders[0].lease_left.unwrap();
-        shortest = shortest.min(left);
-        left > shortest + Duration::from_secs(2)
+        let Ok(lock) = holder.inspect("a").await else { return false };
+        let remaining = lock.holders[0].lease_left.unwrap();
+        shortest = shortest.min(remaining);
+        remaining > shortest + Duration::from_secs(2)
     })
     .await;
     assert_eq!(guard.state(), GuardState::Held);
@@ -206,7 +202,7 @@ pub async fn outlive_a_restart(url: &str, restart: impl AsyncFnOnce()) {
 }
 
 /// While the disk is full, a new claim fails with that cause and an existing lock stays held.
-pub async fn fill_the_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
+pub async fn fill_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
     let client = Client::connect(url).await.unwrap();
     let guard = client.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
     fill();
@@ -219,19 +215,19 @@ pub async fn fill_the_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
     free();
     acquire(&client, "b").await.release().await.unwrap();
     guard.release().await.unwrap();
-    nothing_is_left(url).await;
+    assert_no_locks(url).await;
 }
 
 /// Requests that miss their deadline do not affect other locks on the same connection.
-pub async fn be_late(through_proxy: &str, proxy: &Proxy) {
-    let client = Client::connect(through_proxy).await.unwrap();
+pub async fn miss_deadlines(proxy_url: &str, proxy: &Proxy) {
+    let client = Client::connect(proxy_url).await.unwrap();
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
     // This lock occupies the second connection, so the next one shares the first with "a".
     let _other = client.mutex("b").unwrap().ttl(TTL * 20).acquire().await.unwrap();
     // With a TTL of 400 ms, a request times out after 100 ms.
     proxy.set_delay(Duration::from_millis(80));
-    let begun = Instant::now();
-    while begun.elapsed() < TTL * 3 {
+    let start = Instant::now();
+    while start.elapsed() < TTL * 3 {
         let late = client.mutex("c").unwrap().ttl(Duration::from_millis(400)).try_acquire().await;
         assert!(late.is_err(), "{late:?}");
         assert_eq!(guard.state(), GuardState::Held);
@@ -239,24 +235,19 @@ pub async fn be_late(through_proxy: &str, proxy: &Proxy) {
 }
 
 /// A stalled commit leaves no orphaned lock after its connection is lost and the caller cancels.
-pub async fn stall_a_commit(
-    url: &str,
-    through_proxy: &str,
-    proxy: &Proxy,
-    stalls: impl Fn() -> bool,
-) {
-    let client = Client::connect(through_proxy).await.unwrap();
+pub async fn stall_commit(url: &str, proxy_url: &str, proxy: &Proxy, stalls: impl Fn() -> bool) {
+    let client = Client::connect(proxy_url).await.unwrap();
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     let waiting = tokio::spawn(async move { lock.acquire().await });
     until("the commit does not stall", async || stalls()).await;
     waiting.abort();
     proxy.reset_connections();
     until("the commit stays stalled", async || !stalls()).await;
-    nothing_is_left(url).await;
+    assert_no_locks(url).await;
 }
 
 /// A record in an unknown, newer format is left unchanged.
-pub async fn meet_a_newer_record(url: &str, write: impl Fn(&str), read: impl Fn() -> String) {
+pub async fn keep_newer_record(url: &str, write: impl Fn(&str), read: impl Fn() -> String) {
     let client = Client::connect(url).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     let newer = "2 of a later version\n";
@@ -285,7 +276,7 @@ impl Observer for Failures {
 
 /// While the store rejects every write with an unknown error, a claim keeps retrying and its
 /// observer is notified. The error's message must contain `code`.
-pub async fn meet_an_unknown_error(url: &str, code: &str, (begin, end): (impl Fn(), impl Fn())) {
+pub async fn retry_unknown_error(url: &str, code: &str, (begin, end): (impl Fn(), impl Fn())) {
     let failures = Arc::new(Failures::default());
     let client = Client::builder().observer(failures.clone()).connect(url).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
@@ -299,7 +290,7 @@ pub async fn meet_an_unknown_error(url: &str, code: &str, (begin, end): (impl Fn
     assert!(!waiting.is_finished());
     end();
     waiting.await.unwrap().unwrap().release().await.unwrap();
-    nothing_is_left(url).await;
+    assert_no_locks(url).await;
 }
 
 /// A client that holds one lock at a time needs only one connection, whatever the lock names.
@@ -307,8 +298,8 @@ pub async fn use_one_connection(url: &str, connections: impl Fn() -> usize) {
     let client = Client::connect(url).await.unwrap();
     for name in ["a", "b", "deploy:prod", "migrate"] {
         let guard = acquire(&client, name).await;
-        let rival = client.mutex(name).unwrap().local_queue(false);
-        assert!(rival.acquire_timeout(Duration::from_secs(1)).await.unwrap().is_none());
+        let contender = client.mutex(name).unwrap().local_queue(false);
+        assert!(contender.acquire_timeout(Duration::from_secs(1)).await.unwrap().is_none());
         assert_eq!(connections(), 1, "{name}");
         guard.release().await.unwrap();
     }
