@@ -17,26 +17,26 @@ async fn acquire(client: &Client, name: &str) -> Guard {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locks_on_every_shard_are_handed_on_and_listed() {
+async fn locks_on_every_shard_are_handed_off_and_listed() {
     let cluster = RedisCluster::start(0);
     let one = Client::connect(&cluster.url()).await.unwrap();
     let other = Client::connect(&cluster.url()).await.unwrap();
     for shard in 0..SHARDS {
         let name = cluster.name_on_shard(shard, 1);
         let held = acquire(&one, &name).await;
-        let waits = other.mutex(&*name).unwrap().ttl(TTL);
-        let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
+        let lock = other.mutex(&*name).unwrap().ttl(TTL);
+        let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
         while one.inspect(&*name).await.unwrap().waiters.is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let token = held.token();
-        let released = Instant::now();
+        let released_at = Instant::now();
         held.release().await.unwrap();
         let guard = waiter.await.unwrap();
-        println!("handed off after {:?}", released.elapsed());
+        println!("handed off after {:?}", released_at.elapsed());
         assert!(guard.token() > token);
         // The registry is written in the background.
-        while !one.list().await.unwrap().iter().any(|seen| seen.resource.as_str() == name) {
+        while !one.list().await.unwrap().iter().any(|info| info.resource.as_str() == name) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         guard.release().await.unwrap();
@@ -44,41 +44,41 @@ async fn locks_on_every_shard_are_handed_on_and_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slots_move_while_locks_are_held_and_waited_for() {
+async fn holders_and_waiters_survive_slot_migration() {
     let cluster = RedisCluster::start(0);
     let one = Client::connect(&cluster.url()).await.unwrap();
     let other = Client::connect(&cluster.url()).await.unwrap();
-    let names: Vec<String> = (0..60).map(|at| format!("r{at}")).collect();
+    let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     // Short, so that the locks are renewed many times while the slots move.
-    let short = Duration::from_secs(2);
+    let ttl = Duration::from_secs(2);
     let held = join_all(
         names
             .iter()
-            .map(|name| async { one.mutex(&**name).unwrap().ttl(short).acquire().await.unwrap() }),
+            .map(|name| async { one.mutex(&**name).unwrap().ttl(ttl).acquire().await.unwrap() }),
     );
     let held = held.await;
     let waiters: Vec<_> = names[..20]
         .iter()
         .map(|name| {
-            let lock = other.mutex(&**name).unwrap().ttl(short);
+            let lock = other.mutex(&**name).unwrap().ttl(ttl);
             tokio::spawn(async move { lock.acquire().await.unwrap() })
         })
         .collect();
     let slots: Vec<u16> = names.iter().map(|name| slot(&format!("leasehold:{name}"))).collect();
     let cluster = tokio::task::spawn_blocking(move || {
-        let until = Instant::now() + short * 3;
+        let deadline = Instant::now() + ttl * 3;
         // Move all slots to one shard, then all to the next, and so on.
         let owner = |slot: u16| usize::from(slot) * SHARDS / leasehold_wire::SLOTS;
-        let mut at: std::collections::BTreeMap<u16, usize> =
+        let mut owners: std::collections::BTreeMap<u16, usize> =
             slots.iter().map(|slot| (*slot, owner(*slot))).collect();
         for target in (0..SHARDS).cycle() {
-            for (slot, shard) in &mut at {
+            for (slot, shard) in &mut owners {
                 if *shard != target {
                     cluster.move_slot(*slot, *shard, target);
                     *shard = target;
                 }
             }
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 return cluster;
             }
         }
@@ -90,9 +90,9 @@ async fn slots_move_while_locks_are_held_and_waited_for() {
         assert!(!guard.remaining().is_zero(), "{guard:?}");
         guard.release().await.unwrap();
     }
-    for (at, waiter) in waiters.into_iter().enumerate() {
+    for (index, waiter) in waiters.into_iter().enumerate() {
         let guard = waiter.await.unwrap();
-        assert!(guard.token() > tokens[at], "{} after {}", guard.token(), tokens[at]);
+        assert!(guard.token() > tokens[index], "{} after {}", guard.token(), tokens[index]);
         guard.release().await.unwrap();
     }
     for name in &names {
@@ -101,27 +101,27 @@ async fn slots_move_while_locks_are_held_and_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_a_slot_moves_its_holds_are_renewed_and_new_locks_wait() {
+async fn migrating_slot_renews_holds_and_delays_new_locks() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
     let ttl = Duration::from_secs(1);
     // The hash tag puts both locks in the same slot.
-    let (moving, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
+    let (moving_slot, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
     let to = (from + 1) % SHARDS;
     let held = client.mutex("{x}held").unwrap().ttl(ttl).acquire().await.unwrap();
-    cluster.start_migration(moving, from, to);
+    cluster.start_migration(moving_slot, from, to);
     let lock = client.mutex("{x}free").unwrap().ttl(ttl);
-    let waits = tokio::spawn(async move { lock.acquire().await.unwrap() });
+    let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
     tokio::time::sleep(ttl * 2).await;
-    assert!(!held.remaining().is_zero() && !waits.is_finished());
+    assert!(!held.remaining().is_zero() && !waiter.is_finished());
     // This fails if a key was created on the new node while it still exists on the old one.
-    cluster.finish_migration(moving, from, to);
-    assert!(waits.await.unwrap().token() > held.token());
+    cluster.finish_migration(moving_slot, from, to);
+    assert!(waiter.await.unwrap().token() > held.token());
     held.release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as_unreachable() {
+async fn dead_shard_does_not_affect_locks_on_other_shards() {
     let mut cluster = RedisCluster::start(0);
     for node in &cluster.nodes {
         node.query::<()>(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]);
@@ -132,8 +132,8 @@ async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as
     let dead = (0..SHARDS)
         .find(|shard| usize::from(slot("{r}")) * SHARDS / leasehold_wire::SLOTS != *shard)
         .unwrap();
-    let held = join_all((0..300).map(|at| {
-        let lock = client.mutex(format!("r{at}")).unwrap().ttl(ttl);
+    let held = join_all((0..300).map(|n| {
+        let lock = client.mutex(format!("r{n}")).unwrap().ttl(ttl);
         async move { lock.acquire().await.unwrap() }
     }));
     let held = held.await;
@@ -145,21 +145,21 @@ async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as
     // The registry is written once a second.
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.nodes[dead].kill();
-    let until = Instant::now() + ttl * 2;
-    let mut least = ttl;
-    while Instant::now() < until {
+    let deadline = Instant::now() + ttl * 2;
+    let mut min_remaining = ttl;
+    while Instant::now() < deadline {
         let live = held.iter().filter(|guard| !is_dead(guard));
-        least = least.min(live.map(Guard::remaining).min().unwrap());
+        min_remaining = min_remaining.min(live.map(Guard::remaining).min().unwrap());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    println!("the shortest lease had {least:?} left of {ttl:?}");
-    assert!(!least.is_zero());
-    let all = client.list().await.unwrap();
-    let unreachable = |seen: &&leasehold::engine::Inspection| {
-        seen.holders.iter().any(|holder| holder.state == ClaimState::Unreachable)
+    println!("the shortest lease had {min_remaining:?} left of {ttl:?}");
+    assert!(!min_remaining.is_zero());
+    let listed = client.list().await.unwrap();
+    let is_unreachable = |info: &&leasehold::engine::Inspection| {
+        info.holders.iter().any(|holder| holder.state == ClaimState::Unreachable)
     };
     assert!(
-        all.iter().filter(|seen| !unreachable(seen)).count()
+        listed.iter().filter(|info| !is_unreachable(info)).count()
             >= held.iter().filter(|guard| !is_dead(guard)).count()
     );
     let name = cluster.name_on_shard(dead, 1);
@@ -169,14 +169,14 @@ async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
+async fn waiter_is_granted_by_promoted_replica_after_failover() {
     let mut cluster = RedisCluster::start(1);
     let one = Client::connect(&cluster.url()).await.unwrap();
     let other = Client::connect(&cluster.url()).await.unwrap();
     let name = cluster.name_on_shard(0, 1);
     let held = acquire(&one, &name).await;
-    let waits = other.mutex(&*name).unwrap().ttl(TTL);
-    let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
+    let lock = other.mutex(&*name).unwrap().ttl(TTL);
+    let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
     while one.inspect(&*name).await.unwrap().waiters.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -186,7 +186,7 @@ async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
     while !replica.query::<String>(&["INFO", "replication"]).contains("role:master") {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let promoted = Instant::now();
+    let promoted_at = Instant::now();
     while one.inspect(&*name).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -194,7 +194,7 @@ async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
     let token = held.token();
     held.release().await.unwrap();
     let guard = waiter.await.unwrap();
-    println!("granted {:?} after the promotion", promoted.elapsed());
+    println!("granted {:?} after the promotion", promoted_at.elapsed());
     assert!(guard.token() > token);
 }
 
@@ -203,14 +203,14 @@ async fn each_slot_has_its_own_tokens() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
     // Simulate a shard whose clock was a day ahead.
-    let ahead = cluster.name_on_shard(0, 1);
-    let first = acquire(&client, &ahead).await;
+    let name = cluster.name_on_shard(0, 1);
+    let first = acquire(&client, &name).await;
     let token = first.token().counter();
     first.release().await.unwrap();
     let counter: Vec<String> = cluster.nodes[0].query(&["KEYS", "leasehold:\u{1}token*"]);
     cluster.nodes[0].query::<()>(&["SET", &counter[0], &(token + 86_400_000_000).to_string()]);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    assert!(acquire(&client, &ahead).await.token().counter() > token + 86_400_000_000);
+    assert!(acquire(&client, &name).await.token().counter() > token + 86_400_000_000);
     assert!(
         acquire(&client, &cluster.name_on_shard(1, 1)).await.token().counter()
             < token + 86_400_000_000
@@ -218,24 +218,24 @@ async fn each_slot_has_its_own_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_with_a_cluster_or_its_url_is_said_with_the_remedy() {
+async fn cluster_and_url_errors_name_the_remedy() {
     let cluster = RedisCluster::start(0);
-    let refused = async |url: String| {
+    let rejection = async |url: String| {
         let error = Client::connect(&url).await.expect_err("the URL must be rejected");
         (error.kind(), error.to_string())
     };
-    let (kind, text) = refused(format!("redis://127.0.0.1:{}", cluster.nodes[0].port())).await;
+    let (kind, text) = rejection(format!("redis://127.0.0.1:{}", cluster.nodes[0].port())).await;
     assert!(text.contains("write redis+cluster://"), "{kind:?} {text}");
     let single = RedisServer::start();
-    let (kind, text) = refused(format!("redis+cluster://127.0.0.1:{}", single.port())).await;
+    let (kind, text) = rejection(format!("redis+cluster://127.0.0.1:{}", single.port())).await;
     assert!(kind == ErrorKind::Config && text.contains("write redis://"), "{text}");
-    let (kind, text) = refused(format!("{}/3", cluster.url())).await;
+    let (kind, text) = rejection(format!("{}/3", cluster.url())).await;
     assert!(kind == ErrorKind::Config && text.contains("no databases"), "{text}");
     let client = Client::connect(&cluster.url()).await.unwrap();
     let name = cluster.name_on_shard(1, 1);
-    let missing = slot(&format!("leasehold:{name}")).to_string();
+    let missing_slot = slot(&format!("leasehold:{name}")).to_string();
     for node in &cluster.nodes {
-        node.query::<()>(&["CLUSTER", "DELSLOTS", &missing]);
+        node.query::<()>(&["CLUSTER", "DELSLOTS", &missing_slot]);
     }
     let error =
         client.mutex(name).unwrap().acquire_timeout(Duration::from_secs(3)).await.unwrap_err();
@@ -248,13 +248,13 @@ async fn what_is_wrong_with_a_cluster_or_its_url_is_said_with_the_remedy() {
 struct Fixture<'a> {
     cluster: &'a RedisCluster,
     prefix: String,
-    world: leasehold::world::World,
+    runtime: leasehold::world::World,
 }
 
 #[cfg(feature = "conformance")]
 impl leasehold::conformance::Store for Fixture<'_> {
     fn world(&self) -> &leasehold::world::World {
-        &self.world
+        &self.runtime
     }
 
     fn connect(
@@ -274,23 +274,23 @@ impl leasehold::conformance::Store for Fixture<'_> {
         resource: &'a leasehold::ResourceName,
     ) -> leasehold::conformance::Pending<'a, Vec<String>> {
         let keys = leasehold_wire::Space::new(&self.prefix).unwrap().on_cluster().keys(resource);
-        let ours = [keys.lock, keys.queue, keys.places];
-        let all = self.cluster.nodes.iter().flat_map(|node| node.keys());
-        let left = all.filter(|key| ours.contains(key)).collect();
-        Box::pin(async { left })
+        let lock_keys = [keys.lock, keys.queue, keys.places];
+        let all_keys = self.cluster.nodes.iter().flat_map(|node| node.keys());
+        let leftover = all_keys.filter(|key| lock_keys.contains(key)).collect();
+        Box::pin(async { leftover })
     }
 }
 
 #[cfg(feature = "conformance")]
 #[test]
-fn a_cluster_passes_every_suite() {
+fn cluster_passes_every_suite() {
     let cluster = RedisCluster::start(0);
     std::thread::scope(|scope| {
         for (name, suite) in leasehold::conformance::SUITES {
             let store = Fixture {
                 cluster: &cluster,
                 prefix: format!("{name}:"),
-                world: leasehold::world::World::with_thread("cluster").unwrap(),
+                runtime: leasehold::world::World::with_thread("cluster").unwrap(),
             };
             scope.spawn(move || {
                 let runtime =
@@ -304,21 +304,21 @@ fn a_cluster_passes_every_suite() {
 
 #[cfg(feature = "diagnose")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_diagnosis_checks_the_slots_and_each_node() {
+async fn diagnosis_checks_slots_and_each_node() {
     use leasehold::diagnose::{Severity, diagnose};
     let cluster = RedisCluster::start(0);
     let findings = diagnose(&cluster.url(), None).await.unwrap();
     // These servers keep nothing on disk.
-    let dangers = findings.iter().filter(|found| found.severity == Severity::Danger);
-    let dangers: Vec<_> = dangers.filter(|found| found.id != "redis.persistence").collect();
+    let dangers = findings.iter().filter(|finding| finding.severity == Severity::Danger);
+    let dangers: Vec<_> = dangers.filter(|finding| finding.id != "redis.persistence").collect();
     assert!(dangers.is_empty(), "{dangers:?}");
     let titles = |id: &'static str| {
-        findings.iter().filter(move |found| found.id == id).map(|found| &*found.title)
+        findings.iter().filter(move |finding| finding.id == id).map(|finding| &*finding.title)
     };
     assert_eq!(titles("cluster.slots").count(), 1);
     for node in &cluster.nodes {
-        let place = format!("127.0.0.1:{}: ", node.port());
-        assert!(titles("redis.cluster").any(|title| title.starts_with(&place)), "{findings:?}");
+        let prefix = format!("127.0.0.1:{}: ", node.port());
+        assert!(titles("redis.cluster").any(|title| title.starts_with(&prefix)), "{findings:?}");
         assert!(node.keys().iter().all(|key| !key.contains("doctor")), "{:?}", node.keys());
     }
 }
@@ -331,7 +331,7 @@ fn disconnect_clients(node: &RedisServer) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_rise_though_a_promoted_replica_takes_no_writes_at_first() {
+async fn tokens_rise_if_promoted_replica_first_rejects_writes() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
     let (node, name) = (&cluster.nodes[0], cluster.name_on_shard(0, 1));
@@ -353,7 +353,7 @@ async fn tokens_rise_though_a_promoted_replica_takes_no_writes_at_first() {
 
 /// Such nodes report `?` as their host, and their address in another field or not at all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_prefer_host_names_and_have_none_are_found() {
+async fn nodes_without_their_preferred_hostname_are_found() {
     let cluster = RedisCluster::start(0);
     for node in &cluster.nodes {
         node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "hostname"]);
@@ -370,11 +370,11 @@ async fn nodes_that_prefer_host_names_and_have_none_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_gives_out_inner_addresses_is_told_from_one_that_is_down() {
+async fn unreachable_announced_address_names_the_remedy() {
     let node = RedisCluster::start_node();
     node.query::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    let nobody = free_port().to_string();
-    node.query::<()>(&["CONFIG", "SET", "cluster-announce-port", &nobody]);
+    let port = free_port().to_string();
+    node.query::<()>(&["CONFIG", "SET", "cluster-announce-port", &port]);
 
     let error = Client::connect(&format!("redis+cluster://127.0.0.1:{}", node.port())).await;
 
@@ -382,18 +382,18 @@ async fn a_cluster_that_gives_out_inner_addresses_is_told_from_one_that_is_down(
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     let text = error.to_string();
     assert!(
-        text.contains(&format!("127.0.0.1:{nobody}")) && text.contains("set cluster-announce-ip"),
+        text.contains(&format!("127.0.0.1:{port}")) && text.contains("set cluster-announce-ip"),
         "{text}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_forgotten_the_cluster_is_not_believed() {
-    let (cluster, forgetful) = (RedisCluster::start(0), RedisCluster::start_node());
+async fn seed_node_without_cluster_state_is_ignored() {
+    let (cluster, lone_node) = (RedisCluster::start(0), RedisCluster::start_node());
     for node in &cluster.nodes {
         node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "unknown-endpoint"]);
     }
-    let url = format!("{},127.0.0.1:{}", cluster.url(), forgetful.port());
+    let url = format!("{},127.0.0.1:{}", cluster.url(), lone_node.port());
     for _ in 0..10 {
         let client = Client::connect(&url).await.unwrap();
         let guard = client.mutex("a").unwrap().acquire().await.unwrap();
@@ -402,29 +402,29 @@ async fn a_node_that_has_forgotten_the_cluster_is_not_believed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn durable_locks_do_not_suffer_from_one_whose_slot_moves() {
+async fn migrating_durable_lock_does_not_block_others() {
     let cluster = RedisCluster::start(1);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    let (moving, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
+    let (moving_slot, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
     let durable = |name: String| {
         let lock = client.mutex(name).unwrap().ttl(Duration::from_secs(1));
         lock.durable(Durability::Replicas(1))
     };
     let _held = durable("{x}held".to_owned()).acquire().await.unwrap();
-    cluster.start_migration(moving, from, (from + 1) % SHARDS);
+    cluster.start_migration(moving_slot, from, (from + 1) % SHARDS);
     let port = cluster.nodes[(from + 1) % SHARDS].port().to_string();
     let key = "leasehold:{x}held";
     cluster.nodes[from].query::<String>(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
-    let until = Instant::now() + Duration::from_secs(2);
-    for at in 0.. {
-        let name = cluster.name_on_shard(from, at);
-        if slot(&format!("leasehold:{name}")) == moving {
+    let deadline = Instant::now() + Duration::from_secs(2);
+    for n in 0.. {
+        let name = cluster.name_on_shard(from, n);
+        if slot(&format!("leasehold:{name}")) == moving_slot {
             continue;
         }
         let lock = durable(name);
-        let patience = Duration::from_secs(10);
-        lock.acquire_timeout(patience).await.unwrap().unwrap().release().await.unwrap();
-        if Instant::now() > until {
+        let timeout = Duration::from_secs(10);
+        lock.acquire_timeout(timeout).await.unwrap().unwrap().release().await.unwrap();
+        if Instant::now() > deadline {
             break;
         }
     }

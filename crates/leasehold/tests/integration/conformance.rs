@@ -5,7 +5,7 @@ use leasehold::conformance::{SUITES, Store, Suite};
 use leasehold::{engines, for_each_suite};
 
 /// Generates an engine's module: one test per suite, each on a new store, and their names.
-macro_rules! put_to_every_suite {
+macro_rules! suite_tests {
     ($engine:ident, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
         mod $engine {
             $(mod $topic {
@@ -22,29 +22,29 @@ macro_rules! put_to_every_suite {
 }
 
 // One line per engine here, and one in ENGINES_UNDER_TEST below.
-for_each_suite!(put_to_every_suite! { memory, });
+for_each_suite!(suite_tests! { memory, });
 #[cfg(feature = "sqlite")]
-for_each_suite!(put_to_every_suite! { sqlite, });
+for_each_suite!(suite_tests! { sqlite, });
 
 #[cfg(all(feature = "redis", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { redis, });
+for_each_suite!(suite_tests! { redis, });
 #[cfg(all(feature = "postgres", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { postgres, });
+for_each_suite!(suite_tests! { postgres, });
 #[cfg(all(feature = "mysql", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { mysql, });
+for_each_suite!(suite_tests! { mysql, });
 #[cfg(all(feature = "etcd", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { etcd, });
+for_each_suite!(suite_tests! { etcd, });
 #[cfg(all(feature = "zookeeper", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { zookeeper, });
+for_each_suite!(suite_tests! { zookeeper, });
 #[cfg(all(feature = "objects", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { objects, });
+for_each_suite!(suite_tests! { objects, });
 #[cfg(all(feature = "kubernetes", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { kubernetes, });
+for_each_suite!(suite_tests! { kubernetes, });
 
 #[cfg(all(feature = "redis", feature = "_servers"))]
-for_each_suite!(put_to_every_suite! { redlock, });
+for_each_suite!(suite_tests! { redlock, });
 
-for_each_suite!(put_to_every_suite! { fallback, });
+for_each_suite!(suite_tests! { fallback, });
 
 const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
     ("memory", memory::SUITE_NAMES),
@@ -73,12 +73,12 @@ const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn every_engine_runs_every_suite() {
     for engine in engines::COMPILED {
-        let (_, put) = ENGINES_UNDER_TEST
+        let (_, suites) = ENGINES_UNDER_TEST
             .iter()
             .find(|(name, _)| name == engine)
             .unwrap_or_else(|| panic!("{engine} does not run any suite"));
         for (suite, _) in SUITES {
-            assert!(put.contains(suite), "{engine} does not run {suite}");
+            assert!(suites.contains(suite), "{engine} does not run {suite}");
         }
     }
     assert_eq!(ENGINES_UNDER_TEST.len(), engines::COMPILED.len());
@@ -90,7 +90,7 @@ fn run(suite: Suite, store: &dyn Store) {
 }
 
 /// The `watch` suite also passes for an engine without `watch`. These engines must support it.
-mod follows_by_notification {
+mod watch_support {
     use leasehold::conformance::{Requester, Store};
     use leasehold::engine::{ClaimInfo, ClientInfo, Inspection};
 

@@ -6,21 +6,21 @@ use std::error::Error as _;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-async fn refused(url: &str) -> Error {
+async fn connect_error(url: &str) -> Error {
     Client::connect(url).await.expect_err("there is no store")
 }
 
 /// Starts a server that sends `reply` to each client, on connect or after the client's first bytes.
-fn server(says: &'static str, at_once: bool) -> String {
+fn fake_server(reply: &'static str, speaks_first: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
-            if !at_once {
+            if !speaks_first {
                 let _ = stream.read(&mut [0; 1024]);
             }
-            let _ = stream.write_all(says.as_bytes());
+            let _ = stream.write_all(reply.as_bytes());
             // Wait for the client to close the connection.
             let _ = stream.read_to_end(&mut Vec::new());
         }
@@ -29,12 +29,12 @@ fn server(says: &'static str, at_once: bool) -> String {
 }
 
 #[tokio::test]
-async fn a_refused_port_is_named_with_its_cause() {
+async fn refused_connection_names_address_and_cause() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
 
-    let error = refused(&format!("redis://{address}")).await;
+    let error = connect_error(&format!("redis://{address}")).await;
 
     assert_eq!(
         error.to_string(),
@@ -46,9 +46,9 @@ async fn a_refused_port_is_named_with_its_cause() {
 }
 
 #[tokio::test]
-async fn an_unknown_host_is_named_with_its_cause() {
+async fn unknown_host_error_names_host_and_cause() {
     // The resolver itself rejects two dots in a row, so it sends no DNS query.
-    let error = refused("redis://no..host").await;
+    let error = connect_error("redis://no..host").await;
 
     assert_eq!(
         error.to_string(),
@@ -58,8 +58,8 @@ async fn an_unknown_host_is_named_with_its_cause() {
 }
 
 #[tokio::test]
-async fn a_missing_socket_is_named() {
-    let error = refused("redis+unix:///no/such/redis.sock").await;
+async fn missing_socket_error_names_path() {
+    let error = connect_error("redis+unix:///no/such/redis.sock").await;
 
     assert_eq!(
         error.to_string(),
@@ -68,11 +68,12 @@ async fn a_missing_socket_is_named() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_no_redis_is_told_from_one_that_is_down() {
-    for url in
-        [server("SSH-2.0-OpenSSH_9.2\r\n", true), server("HTTP/1.1 400 Bad Request\r\n\r\n", false)]
-    {
-        let error = refused(&url).await;
+async fn non_redis_server_is_config_error() {
+    for url in [
+        fake_server("SSH-2.0-OpenSSH_9.2\r\n", true),
+        fake_server("HTTP/1.1 400 Bad Request\r\n\r\n", false),
+    ] {
+        let error = connect_error(&url).await;
 
         assert_eq!(error.kind(), ErrorKind::Config, "{error:?}");
         assert!(error.to_string().contains("does not speak the protocol of Redis"), "{error:?}");
@@ -81,25 +82,25 @@ async fn a_server_that_is_no_redis_is_told_from_one_that_is_down() {
 
 /// Faked, since Redis in protected mode only sends this to clients on other hosts.
 #[tokio::test]
-async fn protected_mode_is_named_with_its_remedy() {
-    let url = server("-DENIED Redis is running in protected mode because ...\r\n", false);
+async fn protected_mode_error_names_the_remedy() {
+    let url = fake_server("-DENIED Redis is running in protected mode because ...\r\n", false);
 
-    let error = refused(&url).await;
+    let error = connect_error(&url).await;
 
-    let place = url.strip_prefix("redis://").unwrap();
-    let told = "is in protected mode and takes only clients on its own host: set requirepass there, and the password in the URL";
-    assert_eq!(error.to_string(), format!("redis: {place} {told}"));
+    let address = url.strip_prefix("redis://").unwrap();
+    let hint = "is in protected mode and takes only clients on its own host: set requirepass there, and the password in the URL";
+    assert_eq!(error.to_string(), format!("redis: {address} {hint}"));
     assert_eq!(error.kind(), ErrorKind::Permission);
-    let by_sentinel = refused(&format!("redis+sentinel://{place}/main")).await.to_string();
-    assert!(by_sentinel.contains(told) && !by_sentinel.contains("asks for"), "{by_sentinel}");
+    let via_sentinel = connect_error(&format!("redis+sentinel://{address}/main")).await.to_string();
+    assert!(via_sentinel.contains(hint) && !via_sentinel.contains("asks for"), "{via_sentinel}");
 }
 
 #[tokio::test]
-async fn a_server_without_tls_is_suspected_where_a_handshake_gets_no_answer() {
+async fn tls_handshake_timeout_suggests_plain_scheme() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
 
-    let error = refused(&format!("rediss://{address}")).await;
+    let error = connect_error(&format!("rediss://{address}")).await;
 
     assert_eq!(
         error.to_string(),
@@ -110,8 +111,8 @@ async fn a_server_without_tls_is_suspected_where_a_handshake_gets_no_answer() {
 }
 
 #[tokio::test]
-async fn a_password_that_needs_escapes_gets_them_named_and_is_not_repeated() {
-    let error = refused("redis://:se?cret@host").await.to_string();
+async fn unescaped_password_gets_hint_and_is_not_echoed() {
+    let error = connect_error("redis://:se?cret@host").await.to_string();
 
     assert!(error.contains("%23") && !error.contains("cret"), "{error}");
 }

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Needs percent-encoding in a URL, as an IAM token does.
-const NEW: &str = "new/?=%40";
+const NEW_PASSWORD: &str = "new/?=%40";
 
 /// `rotate` changes the password of `url`'s user from `right` to [`NEW_PASSWORD`], and closes all
 /// connections. The credentials provider gets the new password only later.
-async fn locks_outlast_a_rotation(url: &str, rotate: impl FnOnce()) {
+async fn assert_survives_rotation(url: &str, rotate: impl FnOnce()) {
     let password = Arc::new(Mutex::new("right"));
     let connect = async || {
         let password = Arc::clone(&password);
@@ -20,8 +20,8 @@ async fn locks_outlast_a_rotation(url: &str, rotate: impl FnOnce()) {
     };
     let (holder, waiter) = (connect().await, connect().await);
     let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(60));
-    let (guard, waiting) = (lock(&holder).acquire().await.unwrap(), lock(&waiter));
-    let waiting = tokio::spawn(async move { waiting.acquire().await });
+    let (guard, waiter_lock) = (lock(&holder).acquire().await.unwrap(), lock(&waiter));
+    let waiting = tokio::spawn(async move { waiter_lock.acquire().await });
     let waiters = async || holder.inspect("a").await.map(|lock| lock.waiters.len());
     until("the waiter queues", async || waiters().await == Ok(1)).await;
 
@@ -30,7 +30,7 @@ async fn locks_outlast_a_rotation(url: &str, rotate: impl FnOnce()) {
     if let Err(error) = waiter.inspect("a").await {
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
     }
-    *password.lock().unwrap() = NEW;
+    *password.lock().unwrap() = NEW_PASSWORD;
 
     until("the holder reconnects", async || waiters().await.is_ok()).await;
     until("the waiter reconnects", async || waiter.inspect("a").await.is_ok()).await;
@@ -43,35 +43,35 @@ mod redis {
     use super::*;
     use leasehold_testkit::redis::RedisServer;
 
-    fn server() -> RedisServer {
+    fn start_server() -> RedisServer {
         let server = RedisServer::start();
         server.query::<()>(&["ACL", "SETUSER", "app", "on", ">right", "~*", "&*", "+@all"]);
         server
     }
 
     fn rotate(server: &RedisServer) {
-        server.query::<()>(&["ACL", "SETUSER", "app", "resetpass", &format!(">{NEW}")]);
+        server.query::<()>(&["ACL", "SETUSER", "app", "resetpass", &format!(">{NEW_PASSWORD}")]);
         server.query::<()>(&["CLIENT", "KILL", "USER", "app"]);
     }
 
     #[tokio::test]
-    async fn locks_on_one_server_outlast_a_rotation() {
-        let server = server();
+    async fn locks_on_one_server_survive_rotation() {
+        let server = start_server();
         let url = format!("redis://app@127.0.0.1:{}", server.port());
-        locks_outlast_a_rotation(&url, || rotate(&server)).await;
+        assert_survives_rotation(&url, || rotate(&server)).await;
     }
 
     #[tokio::test]
-    async fn locks_on_a_majority_outlast_a_rotation() {
-        let servers = [server(), server(), server()];
+    async fn redlock_locks_survive_rotation() {
+        let servers = [start_server(), start_server(), start_server()];
         let hosts = servers.each_ref().map(|it| format!("127.0.0.1:{}", it.port())).join(",");
         let url = format!("redlock://app@{hosts}");
-        locks_outlast_a_rotation(&url, || servers.iter().for_each(rotate)).await;
+        assert_survives_rotation(&url, || servers.iter().for_each(rotate)).await;
     }
 
     #[tokio::test]
-    async fn the_first_connection_fails_with_its_provider_or_a_wrong_password() {
-        let server = server();
+    async fn connect_fails_on_provider_error_or_wrong_password() {
+        let server = start_server();
         let url = format!("redis://127.0.0.1:{}", server.port());
 
         let failing = Client::builder().credentials(|| Err("the vault is sealed".into()));
@@ -84,7 +84,7 @@ mod redis {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
-async fn locks_in_postgres_outlast_a_rotation() {
+async fn postgres_locks_survive_rotation() {
     let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
     // SCRAM takes seconds in a debug build on a busy machine.
@@ -92,21 +92,21 @@ async fn locks_in_postgres_outlast_a_rotation() {
     let proxy = Proxy::for_port(server.port());
     let url = format!("postgres://app@127.0.0.1:{}/postgres", proxy.port());
     let rotate = || {
-        server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
+        server.query(&format!("ALTER ROLE app PASSWORD '{NEW_PASSWORD}'"));
         proxy.reset_connections();
     };
-    locks_outlast_a_rotation(&url, rotate).await;
+    assert_survives_rotation(&url, rotate).await;
 }
 
 #[cfg(feature = "mysql")]
 #[tokio::test]
-async fn locks_in_mysql_outlast_a_rotation() {
+async fn mysql_locks_survive_rotation() {
     let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'right'");
     server.query("GRANT ALL ON app.* TO app");
     let proxy = Proxy::for_port(server.port());
-    locks_outlast_a_rotation(&format!("mysql://app@127.0.0.1:{}/app", proxy.port()), || {
-        server.query(&format!("ALTER USER app IDENTIFIED BY '{NEW}'"));
+    assert_survives_rotation(&format!("mysql://app@127.0.0.1:{}/app", proxy.port()), || {
+        server.query(&format!("ALTER USER app IDENTIFIED BY '{NEW_PASSWORD}'"));
         proxy.reset_connections();
     })
     .await;
@@ -115,12 +115,12 @@ async fn locks_in_mysql_outlast_a_rotation() {
 /// etcd needs no new connection: it invalidates the user's tokens.
 #[cfg(feature = "etcd")]
 #[tokio::test]
-async fn locks_in_etcd_outlast_a_rotation() {
+async fn etcd_locks_survive_rotation() {
     let server = leasehold_testkit::etcd::EtcdServer::start_with(&["--bcrypt-cost=4"]);
     server.enable_auth("leasehold/");
-    locks_outlast_a_rotation(&format!("etcd://app@127.0.0.1:{}", server.port()), || {
+    assert_survives_rotation(&format!("etcd://app@127.0.0.1:{}", server.port()), || {
         let script = format!(
-            "echo '{NEW}' | etcdctl --endpoints 127.0.0.1:{} --user root:secret user passwd app --interactive=false",
+            "echo '{NEW_PASSWORD}' | etcdctl --endpoints 127.0.0.1:{} --user root:secret user passwd app --interactive=false",
             server.port()
         );
         let mut shell = std::process::Command::new("sh");
@@ -133,7 +133,7 @@ async fn locks_in_etcd_outlast_a_rotation() {
 /// ZooKeeper has no users: the ACL of each node names a password.
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
-async fn a_holder_in_zookeeper_keeps_access_to_its_nodes_after_a_rotation() {
+async fn zookeeper_holder_keeps_node_access_after_rotation() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
     let (proxy, password) = (Proxy::for_port(server.port()), Arc::new(Mutex::new("right")));
     let (current, calls) = (Arc::clone(&password), Arc::new(Mutex::new(Vec::new())));
@@ -148,10 +148,10 @@ async fn a_holder_in_zookeeper_keeps_access_to_its_nodes_after_a_rotation() {
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     let guard = lock.acquire().await.unwrap();
 
-    *password.lock().unwrap() = NEW;
+    *password.lock().unwrap() = NEW_PASSWORD;
     until("the new password is used", async || {
         proxy.reset_connections();
-        calls.lock().unwrap().contains(&NEW)
+        calls.lock().unwrap().contains(&NEW_PASSWORD)
     })
     .await;
 

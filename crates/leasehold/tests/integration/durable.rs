@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(2);
 
-fn with_replica() -> (RedisServer, RedisServer) {
+fn start_with_replica() -> (RedisServer, RedisServer) {
     let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
     let port = primary.port().to_string();
     let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &port]);
@@ -21,30 +21,30 @@ fn lock(client: &Client, name: &str, durability: Durability) -> Mutex {
     client.mutex(name).unwrap().ttl(TTL).durable(durability)
 }
 
-async fn nothing_left(server: &RedisServer) {
-    let until = Instant::now() + Duration::from_secs(20);
+async fn await_empty(server: &RedisServer) {
+    let deadline = Instant::now() + Duration::from_secs(20);
     while !residue(server).is_empty() {
-        assert!(Instant::now() < until, "left: {:?}", residue(server));
+        assert!(Instant::now() < deadline, "left: {:?}", residue(server));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_is_reported_once_a_replica_has_it() {
-    let (primary, replica) = with_replica();
+async fn grant_waits_for_replication() {
+    let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
-    for at in 0..50 {
+    for n in 0..50 {
         let guard =
-            lock(&client, &format!("r{at}"), Durability::Replicas(1)).acquire().await.unwrap();
-        let copy: String = replica.query(&["GET", &format!("leasehold:r{at}")]);
-        assert!(copy.starts_with(&guard.claim().to_string()), "{copy}");
+            lock(&client, &format!("r{n}"), Durability::Replicas(1)).acquire().await.unwrap();
+        let replicated: String = replica.query(&["GET", &format!("leasehold:r{n}")]);
+        assert!(replicated.starts_with(&guard.claim().to_string()), "{replicated}");
         guard.release().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_primary_confirms_no_grant_of_the_old_one() {
-    let (old, (new, _replica)) = (RedisServer::start(), with_replica());
+async fn new_primary_does_not_confirm_grant_of_old_one() {
+    let (old, (new, _replica)) = (RedisServer::start(), start_with_replica());
     let proxy = Proxy::for_port(old.port());
     let client = Client::connect(&proxy.url()).await.unwrap();
     let shared = client.rw_lock("shared").unwrap();
@@ -60,8 +60,8 @@ async fn a_new_primary_confirms_no_grant_of_the_old_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_primary_confirms_no_renewal_of_the_old_one() {
-    let (old, new) = with_replica();
+async fn new_primary_does_not_confirm_renewal_of_old_one() {
+    let (old, new) = start_with_replica();
     new.query::<()>(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &new.port().to_string()]);
     wait_until_linked(&replica);
@@ -77,43 +77,43 @@ async fn a_new_primary_confirms_no_renewal_of_the_old_one() {
     // The connections that renew are subscribed, and stay with the old primary.
     old.query::<u32>(&["CLIENT", "KILL", "TYPE", "normal"]);
 
-    let _rival = writer(new.url()).await;
+    let _contender = writer(new.url()).await;
     assert_eq!(guard.remaining(), Duration::ZERO);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_its_replica_a_lock_is_refused_in_time_and_other_locks_go_on() {
-    let (primary, replica) = with_replica();
+async fn frozen_replica_fails_only_durable_locks() {
+    let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
     let other = lock(&client, "other", Durability::Server).acquire().await.unwrap();
     replica.freeze();
     let error = lock(&client, "a", Durability::Replicas(1)).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("0 of 1 replicas had the lock"), "{error}");
-    let asked = Instant::now();
-    let waits = lock(&client, "a", Durability::Replicas(1));
-    assert_eq!(waits.acquire_timeout(TTL).await.unwrap_err().kind(), ErrorKind::Unavailable);
-    assert!(asked.elapsed() < TTL * 3);
+    let start = Instant::now();
+    let durable = lock(&client, "a", Durability::Replicas(1));
+    assert_eq!(durable.acquire_timeout(TTL).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert!(start.elapsed() < TTL * 3);
     // More than a lease of the other lock has passed.
     assert!(!other.remaining().is_zero());
     other.release().await.unwrap();
-    nothing_left(&primary).await;
+    await_empty(&primary).await;
     replica.thaw();
     lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_a_replica_is_silent_others_have_the_lock() {
-    let (primary, replica) = with_replica();
+async fn unconfirmed_grant_does_not_block_other_clients() {
+    let (primary, replica) = start_with_replica();
     let one = Client::connect(&primary.url()).await.unwrap();
     let other = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
     // With this TTL, an unconfirmed grant that is not released would outlast the test.
-    let long = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(600));
-    let durable = long(&one).durable(Durability::Replicas(1));
+    let long_lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(600));
+    let durable = long_lock(&one).durable(Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
     for _ in 0..10 {
-        let guard = long(&other).acquire_timeout(Duration::from_secs(20)).await.unwrap();
+        let guard = long_lock(&other).acquire_timeout(Duration::from_secs(20)).await.unwrap();
         guard.expect("the unconfirmed grant is released").release().await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -123,8 +123,8 @@ async fn while_a_replica_is_silent_others_have_the_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_becomes_a_replica_ends_no_wait_for_a_durable_lock() {
-    let (primary, replica) = with_replica();
+async fn durable_waiter_survives_demotion_of_primary() {
+    let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
     let durable = lock(&client, "a", Durability::Replicas(1));
@@ -140,34 +140,34 @@ async fn a_primary_that_becomes_a_replica_ends_no_wait_for_a_durable_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_that_is_not_durable_yet_says_who_has_it() {
-    let (primary, replica) = with_replica();
-    let looks = Client::connect(&primary.url()).await.unwrap();
+async fn unconfirmed_grant_shows_client_info() {
+    let (primary, replica) = start_with_replica();
+    let inspector = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
-    let until = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         // Only a client's first claim takes the lock before the replica responds.
         let client = Client::connect(&primary.url()).await.unwrap();
         let lock = lock(&client, "a", Durability::Replicas(1));
         let claiming = tokio::spawn(async move { lock.try_acquire().await.is_err() });
         while !claiming.is_finished() {
-            let holders = looks.inspect("a").await.unwrap().holders;
+            let holders = inspector.inspect("a").await.unwrap().holders;
             if holders.iter().any(|holder| holder.about.is_some()) {
                 return;
             }
         }
-        assert!(claiming.await.unwrap() && Instant::now() < until, "no client info");
+        assert!(claiming.await.unwrap() && Instant::now() < deadline, "no client info");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_too_gets_the_lock_only_once_a_replica_has_it() {
-    let (primary, replica) = with_replica();
+async fn hand_off_waits_for_replica() {
+    let (primary, replica) = start_with_replica();
     let one = Client::connect(&primary.url()).await.unwrap();
     let other = Client::connect(&primary.url()).await.unwrap();
     let held = lock(&one, "a", Durability::Server).acquire().await.unwrap();
-    let waits = lock(&other, "a", Durability::Replicas(1));
-    let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
+    let durable = lock(&other, "a", Durability::Replicas(1));
+    let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
     while one.inspect("a").await.unwrap().waiters.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -180,16 +180,16 @@ async fn a_waiter_too_gets_the_lock_only_once_a_replica_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_and_a_mutex_that_waits_for_it_are_durable_too() {
-    let (primary, replica) = with_replica();
+async fn reader_and_waiting_mutex_are_durable() {
+    let (primary, replica) = start_with_replica();
     let one = Client::connect(&primary.url()).await.unwrap();
     let other = Client::connect(&primary.url()).await.unwrap();
     let read = one.rw_lock("a").unwrap().read().ttl(TTL).durable(Durability::Replicas(1));
     let reader = read.acquire().await.unwrap();
-    let copy: String = replica.query(&["GET", "leasehold:a"]);
-    assert!(copy.contains(&reader.claim().to_string()), "{copy}");
-    let waits = lock(&other, "a", Durability::Replicas(1));
-    let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
+    let replicated: String = replica.query(&["GET", "leasehold:a"]);
+    assert!(replicated.contains(&reader.claim().to_string()), "{replicated}");
+    let durable = lock(&other, "a", Durability::Replicas(1));
+    let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
     while one.inspect("a").await.unwrap().waiters.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -204,8 +204,8 @@ async fn a_reader_and_a_mutex_that_waits_for_it_are_durable_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_that_no_replica_has_does_not_count() {
-    let (primary, replica) = with_replica();
+async fn unreplicated_renewal_does_not_extend_lease() {
+    let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
     let guard = lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap();
     replica.freeze();
@@ -213,37 +213,37 @@ async fn a_renewal_that_no_replica_has_does_not_count() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_confirmed_is_refused_with_the_remedy() {
-    let (primary, _replica) = with_replica();
+async fn unattainable_durability_is_rejected_with_remedy() {
+    let (primary, _replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
-    let refused = async |durability| {
+    let acquire_error = async |durability| {
         let error = lock(&client, "a", durability).try_acquire().await.unwrap_err();
         (error.kind(), error.to_string())
     };
-    let (kind, text) = refused(Durability::Replicas(2)).await;
+    let (kind, text) = acquire_error(Durability::Replicas(2)).await;
     assert_eq!(kind, ErrorKind::Unavailable);
-    let told = format!("must be on 2 replicas, and 127.0.0.1:{} has 1", primary.port());
-    assert!(text.contains(&told), "{text}");
-    let (kind, text) = refused(Durability::Fsync).await;
-    if can_wait_for_disk(&primary) {
+    let expected = format!("must be on 2 replicas, and 127.0.0.1:{} has 1", primary.port());
+    assert!(text.contains(&expected), "{text}");
+    let (kind, text) = acquire_error(Durability::Fsync).await;
+    if supports_waitaof(&primary) {
         assert!(kind == ErrorKind::Config && text.contains("set appendonly yes"), "{text}");
     } else {
         assert!(kind == ErrorKind::Unsupported && text.contains("Redis 7.2"), "{text}");
     }
-    nothing_left(&primary).await;
+    await_empty(&primary).await;
     let client = Client::connect("memory:").await.unwrap();
     let error = lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
 }
 
-fn can_wait_for_disk(server: &RedisServer) -> bool {
+fn supports_waitaof(server: &RedisServer) -> bool {
     !server.query::<Vec<redis::Value>>(&["COMMAND", "INFO", "WAITAOF"]).contains(&redis::Value::Nil)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_on_the_disk_fits_how_often_the_server_writes() {
+async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
     let server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "everysec"]);
-    if !can_wait_for_disk(&server) {
+    if !supports_waitaof(&server) {
         return;
     }
     let client = Client::connect(&server.url()).await.unwrap();
@@ -251,46 +251,46 @@ async fn a_lock_on_the_disk_fits_how_often_the_server_writes() {
         let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(seconds));
         lock.durable(Durability::Fsync)
     };
-    let refused = async || {
+    let config_error = async || {
         let error = lock(5).acquire().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         error.to_string()
     };
-    assert!(refused().await.contains("a TTL of at least 9s"));
+    assert!(config_error().await.contains("a TTL of at least 9s"));
     // The confirmation of each lock has to wait for the earlier ones.
-    let held = (0..8).map(|number| {
+    let holds = (0..8).map(|number| {
         let lock = client.mutex(format!("held:{number}")).unwrap().ttl(Duration::from_secs(9));
         async move {
             tokio::time::sleep(Duration::from_millis(150) * number).await;
             let guard = lock.durable(Durability::Fsync).acquire().await.unwrap();
-            let ends_at = || Instant::now() + guard.remaining();
-            let renewed_twice = ends_at() + Duration::from_secs(4);
-            while ends_at() < renewed_twice {
+            let expires_at = || Instant::now() + guard.remaining();
+            let renewed_twice = expires_at() + Duration::from_secs(4);
+            while expires_at() < renewed_twice {
                 assert!(!guard.remaining().is_zero(), "a lock was lost on a healthy server");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             guard.release().await.unwrap();
         }
     });
-    futures_util::future::join_all(held).await;
+    futures_util::future::join_all(holds).await;
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "no"]);
-    assert!(refused().await.contains("set appendfsync to always or everysec"));
+    assert!(config_error().await.contains("set appendfsync to always or everysec"));
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "always"]);
     lock(1).acquire().await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_on_the_disk_survives_a_crash_of_the_server() {
+async fn fsync_lock_survives_server_crash() {
     let mut server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "everysec"]);
-    if !can_wait_for_disk(&server) {
+    if !supports_waitaof(&server) {
         return;
     }
     let client = Client::connect(&server.url()).await.unwrap();
-    let long = client.mutex("a").unwrap().ttl(Duration::from_secs(600));
-    let guard = long.durable(Durability::Fsync).acquire().await.unwrap();
+    let long_lock = client.mutex("a").unwrap().ttl(Duration::from_secs(600));
+    let guard = long_lock.durable(Durability::Fsync).acquire().await.unwrap();
     server.kill();
     server.restart();
     server.wait_until_loaded();
-    let kept: String = server.query(&["GET", "leasehold:a"]);
-    assert!(kept.starts_with(&guard.claim().to_string()));
+    let persisted: String = server.query(&["GET", "leasehold:a"]);
+    assert!(persisted.starts_with(&guard.claim().to_string()));
 }

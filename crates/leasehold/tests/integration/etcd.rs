@@ -23,25 +23,25 @@ async fn abandon(server: &EtcdServer, name: &str) -> Detached {
     acquire(&client, name).await.detach().await.unwrap()
 }
 
-fn as_user(server: &EtcdServer, user: &str) -> String {
+fn url_with_user(server: &EtcdServer, user: &str) -> String {
     server.url().replace("//", &format!("//{user}@"))
 }
 
 #[tokio::test]
-async fn a_refused_client_is_told_what_to_change() {
+async fn connect_errors_name_the_remedy() {
     let server = EtcdServer::start();
     server.enable_auth("leasehold/");
 
-    let told =
-        |what: &str| (ErrorKind::Permission, format!("etcd: 127.0.0.1:{} {what}", server.port()));
-    let wrong = open_error(&as_user(&server, "app:wrong")).await;
-    assert_eq!(wrong, told("refuses this user or password"));
-    let none = open_error(&server.url()).await;
-    assert_eq!(none, told("asks for a user, and the URL has none"));
-    let client = Client::connect(&as_user(&server, "app:right")).await.unwrap();
+    let error =
+        |text: &str| (ErrorKind::Permission, format!("etcd: 127.0.0.1:{} {text}", server.port()));
+    let wrong_password = open_error(&url_with_user(&server, "app:wrong")).await;
+    assert_eq!(wrong_password, error("refuses this user or password"));
+    let no_user = open_error(&server.url()).await;
+    assert_eq!(no_user, error("asks for a user, and the URL has none"));
+    let client = Client::connect(&url_with_user(&server, "app:right")).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     let (kind, message) =
-        open_error(&format!("{}?prefix=other/", as_user(&server, "app:right"))).await;
+        open_error(&format!("{}?prefix=other/", url_with_user(&server, "app:right"))).await;
     assert!(
         kind == ErrorKind::Permission && message.contains("permission to read and write the keys"),
         "{message}"
@@ -49,26 +49,26 @@ async fn a_refused_client_is_told_what_to_change() {
 }
 
 #[tokio::test]
-async fn a_port_without_etcd_is_named_without_the_names_of_types() {
-    let nobody = open_error("etcd://127.0.0.1:1").await;
-    let told = "etcd: no connection to 127.0.0.1:1: no server listens there";
-    assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
+async fn wrong_port_error_names_address_without_debug_output() {
+    let closed_port = open_error("etcd://127.0.0.1:1").await;
+    let expected = "etcd: no connection to 127.0.0.1:1: no server listens there";
+    assert_eq!(closed_port, (ErrorKind::Unavailable, expected.to_owned()));
     // What Redis replies to the first bytes of an etcd client.
-    let other = TcpListener::bind("127.0.0.1:0").unwrap();
-    let place = other.local_addr().unwrap().to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
-        for client in other.incoming() {
+        for client in listener.incoming() {
             let _ = client.unwrap().write_all(b"-ERR unknown command 'PRI'\r\n");
         }
     });
-    let (kind, message) = open_error(&format!("etcd://{place}")).await;
+    let (kind, message) = open_error(&format!("etcd://{address}")).await;
     assert_eq!(kind, ErrorKind::Unavailable);
-    assert!(message.contains(&place) && !message.contains(['{', '(']), "{message}");
+    assert!(message.contains(&address) && !message.contains(['{', '(']), "{message}");
 }
 
 /// An etcd lease lasts as long as the longest lock that its client ever had.
 #[tokio::test]
-async fn a_client_that_ends_leaves_no_etcd_lease_behind() {
+async fn shutdown_leaves_no_etcd_lease_behind() {
     let server = EtcdServer::start();
     let client = connect(&server).await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(24 * 3600));
@@ -81,7 +81,7 @@ async fn a_client_that_ends_leaves_no_etcd_lease_behind() {
 }
 
 #[tokio::test]
-async fn options_that_would_leave_a_password_unprotected_are_refused() {
+async fn options_that_would_expose_password_are_rejected() {
     for (options, reason) in
         [("tls=preferred", "tls is on or off"), ("ca=/nowhere", "ca needs TLS: write etcd+tls://")]
     {
@@ -94,25 +94,25 @@ async fn options_that_would_leave_a_password_unprotected_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_login_is_renewed_without_an_error() {
+async fn expired_auth_token_is_renewed_silently() {
     let server = EtcdServer::start_with(&["--auth-token-ttl", "1"]);
     server.enable_auth("leasehold/");
-    let client = Client::connect(&as_user(&server, "app:right")).await.unwrap();
+    let client = Client::connect(&url_with_user(&server, "app:right")).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
     acquire(&client, "a").await.release().await.unwrap();
 }
 
 /// A waiter keeps writing to the record, and its own measure of the lease must follow each renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_never_ends_the_lease_of_a_holder_that_renews() {
+async fn waiter_never_expires_lease_of_renewing_holder() {
     let server = EtcdServer::start();
     let (holder, waiter) = (connect(&server).await, connect(&server).await);
     let guard = acquire(&holder, "a").await;
     let waiting = tokio::spawn(async move { acquire(&waiter, "a").await.token() });
-    let begun = Instant::now();
-    while begun.elapsed() < TTL * 3 {
+    let start = Instant::now();
+    while start.elapsed() < TTL * 3 {
         assert_eq!(guard.state(), GuardState::Held);
-        assert!(!waiting.is_finished(), "two holders after {:?}", begun.elapsed());
+        assert!(!waiting.is_finished(), "two holders after {:?}", start.elapsed());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let token = guard.token();
@@ -122,51 +122,51 @@ async fn a_waiter_never_ends_the_lease_of_a_holder_that_renews() {
 
 /// Each of these clients is new, so none can measure the lease.
 #[tokio::test]
-async fn a_dead_holder_keeps_out_clients_that_wait_a_moment_only_for_a_while() {
+async fn dead_holder_expires_for_short_lived_waiters() {
     let server = EtcdServer::start();
     let dead = abandon(&server, "a").await;
-    let begun = Instant::now();
+    let start = Instant::now();
     let next = loop {
         let lock = connect(&server).await.mutex("a").unwrap().ttl(TTL);
         if let Some(next) = lock.acquire_timeout(Duration::from_millis(700)).await.unwrap() {
             break next;
         }
-        assert!(begun.elapsed() < Duration::from_secs(20), "the lock is still held");
+        assert!(start.elapsed() < Duration::from_secs(20), "the lock is still held");
     };
     assert!(clock::now() >= dead.deadline.as_nanos());
     assert!(next.token() > dead.token);
 }
 
 #[tokio::test]
-async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_once() {
+async fn cooldown_expires_in_time_for_non_blocking_acquires() {
     let server = EtcdServer::start();
     let min_hold = Duration::from_secs(9);
     let lock = connect(&server).await.mutex("nightly").unwrap().ttl(TTL).min_hold(min_hold);
-    let begun = Instant::now();
+    let start = Instant::now();
     lock.acquire().await.unwrap().release().await.unwrap();
     // A client that reads the record for the first time still gets the remaining time.
     scenarios::until("the time left does not shrink", async || {
-        let seen = connect(&server).await.inspect("nightly").await.unwrap();
-        seen.holders[0].lease_left.unwrap() < min_hold / 2
+        let inspection = connect(&server).await.inspect("nightly").await.unwrap();
+        inspection.holders[0].lease_left.unwrap() < min_hold / 2
     })
     .await;
-    assert!(begun.elapsed() >= min_hold / 2);
+    assert!(start.elapsed() >= min_hold / 2);
 
     while connect(&server).await.mutex("nightly").unwrap().try_acquire().await.unwrap().is_none() {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(begun.elapsed() < min_hold + Duration::from_secs(5), "the cooldown is too long");
+        assert!(start.elapsed() < min_hold + Duration::from_secs(5), "the cooldown is too long");
     }
-    assert!(begun.elapsed() >= min_hold, "the cooldown lasted only {:?}", begun.elapsed());
+    assert!(start.elapsed() >= min_hold, "the cooldown lasted only {:?}", start.elapsed());
 }
 
 #[tokio::test]
-async fn a_dead_reader_expires_while_short_lived_clients_write() {
+async fn dead_reader_expires_while_short_lived_clients_write() {
     let server = EtcdServer::start();
     scenarios::expire_dead_reader(&server.url()).await;
 }
 
 #[tokio::test]
-async fn a_record_without_clients_vanishes() {
+async fn abandoned_record_is_deleted() {
     let server = EtcdServer::start();
     let client = connect(&server).await;
     let guard = acquire(&client, "kept").await;
@@ -181,7 +181,7 @@ async fn a_record_without_clients_vanishes() {
 }
 
 #[tokio::test]
-async fn a_revoked_etcd_lease_is_replaced() {
+async fn revoked_etcd_lease_is_replaced() {
     let server = EtcdServer::start();
     let client = connect(&server).await;
     acquire(&client, "a").await.release().await.unwrap();
@@ -192,12 +192,12 @@ async fn a_revoked_etcd_lease_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_full_server_says_so_and_still_releases() {
+async fn full_server_is_reported_and_still_releases() {
     let server = EtcdServer::start_with(&["--quota-backend-bytes", "2000000"]);
     let client = connect(&server).await;
     let guard = acquire(&client, "a").await;
-    let filling = "x".repeat(100_000);
-    while server.try_ctl(&["put", "filling", &filling]).is_ok() {}
+    let padding = "x".repeat(100_000);
+    while server.try_ctl(&["put", "filling", &padding]).is_ok() {}
 
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert!(error.to_string().contains("no space left"), "{error}");
@@ -206,7 +206,7 @@ async fn a_full_server_says_so_and_still_releases() {
 }
 
 #[tokio::test]
-async fn a_record_of_a_newer_version_is_left_alone() {
+async fn record_of_newer_version_is_not_modified() {
     let (server, key) = (EtcdServer::start(), "leasehold/r/a\n");
     let read = || server.ctl(&["get", "--print-value-only", key]).join("\n");
     scenarios::keep_newer_record(&server.url(), |text| drop(server.ctl(&["put", key, text])), read)
@@ -214,7 +214,7 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 }
 
 #[test]
-fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
+fn cut_connections_keep_exclusion_and_leak_no_lock() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || {
@@ -223,14 +223,14 @@ fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
 }
 
 #[test]
-fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+fn partitioned_holder_detects_loss_before_next_grant() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::isolate_holder(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+async fn lock_survives_lost_renewal_reply() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::lose_reply(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy)
@@ -238,20 +238,20 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+async fn holder_and_waiter_survive_server_restart() {
     let mut server = EtcdServer::start();
     // A restart takes a second or two.
     scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+async fn frozen_server_loses_hold_in_time_and_recovers() {
     let server = EtcdServer::start();
     scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }
 
 #[tokio::test]
-async fn a_server_that_never_answers_does_not_keep_a_client_from_the_others() {
+async fn unresponsive_server_is_skipped() {
     let (server, silent) = (EtcdServer::start(), TcpListener::bind("127.0.0.1:0").unwrap());
     let silent = silent.local_addr().unwrap();
     let client =
@@ -260,16 +260,16 @@ async fn a_server_that_never_answers_does_not_keep_a_client_from_the_others() {
 }
 
 #[test]
-fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
+fn leader_change_keeps_exclusion_and_leaks_no_lock() {
     let servers =
         EtcdServer::cluster(3, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
     let url =
         servers.iter().map(EtcdServer::url).collect::<Vec<_>>().join(",").replace(",etcd://", ",");
     // ENDPOINT, ID, VERSION, DB SIZE, IS LEADER, …
-    let leads = |server: &EtcdServer| {
+    let is_leader = |server: &EtcdServer| {
         server.ctl(&["endpoint", "status"])[0].split(", ").nth(4) == Some("true")
     };
-    let leader = || servers.iter().position(leads).unwrap();
+    let leader = || servers.iter().position(is_leader).unwrap();
     scenarios::take_turns(
         &url,
         scenarios::freeze_leader(leader, |server, signal| servers[server].signal(signal)),
@@ -277,7 +277,7 @@ fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
 }
 
 #[tokio::test]
-async fn the_requests_of_a_waiter_do_not_pile_up_under_a_long_lease() {
+async fn waiter_requests_do_not_pile_up_under_long_lease() {
     let server = EtcdServer::start();
     let (one, two) = (connect(&server).await, connect(&server).await);
     let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(3600));

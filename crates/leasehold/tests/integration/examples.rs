@@ -59,71 +59,71 @@ fn on_each_store<F: Future<Output = ()>>(example: impl Fn(String) -> F) {
 }
 
 #[test]
-fn a_stock_is_sold_once() {
+fn stock_is_not_oversold() {
     on_each_store(async |url| assert_eq!(stock::sell(&url).await.unwrap(), (25, 0), "{url}"));
 }
 
 #[test]
-fn a_stock_in_stripes_is_sold_exactly_and_sooner() {
+fn striped_stock_sells_exactly_and_faster() {
     on_each_store(async |url| {
         // A busy machine may delay either run.
         for tries_left in (0..5).rev() {
-            let (sold, by_one) = striped_stock::sell(&url, 1).await.unwrap();
+            let (sold, unstriped) = striped_stock::sell(&url, 1).await.unwrap();
             assert_eq!(sold, 160, "{url}");
-            let (sold, by_sixteen) = striped_stock::sell(&url, 16).await.unwrap();
+            let (sold, striped) = striped_stock::sell(&url, 16).await.unwrap();
             assert_eq!(sold, 160, "{url}");
-            if by_sixteen < by_one {
+            if striped < unstriped {
                 return;
             }
-            assert!(tries_left > 0, "{url}: {by_sixteen:?} with 16 locks, {by_one:?} with one");
+            assert!(tries_left > 0, "{url}: {striped:?} with 16 locks, {unstriped:?} with one");
         }
     });
 }
 
 #[test]
-fn a_thousand_misses_are_one_rebuild() {
+fn thousand_cache_misses_cause_one_rebuild() {
     on_each_store(async |url| {
         assert_eq!(cache_rebuild::run(&url).await.unwrap(), (1000, 1), "{url}")
     });
 }
 
 #[test]
-fn a_job_of_every_host_runs_on_one() {
+fn cron_job_runs_on_one_host() {
     on_each_store(async |url| assert_eq!(cron_once::run(&url).await.unwrap(), 1, "{url}"));
 }
 
 #[test]
-fn a_database_refuses_a_holder_whose_time_is_over() {
+fn database_rejects_write_of_expired_holder() {
     on_each_store(async |url| {
-        let (late, early, owner) = fenced_write::run(&url).await.unwrap();
-        assert_eq!((late, early, owner.as_str()), (true, false, "late"), "{url}");
+        let (late_wrote, early_wrote, owner) = fenced_write::run(&url).await.unwrap();
+        assert_eq!((late_wrote, early_wrote, owner.as_str()), (true, false, "late"), "{url}");
     });
 }
 
 #[test]
-fn no_more_downloads_run_than_there_are_permits() {
+fn concurrent_downloads_do_not_exceed_permits() {
     on_each_store(async |url| {
-        let (sent, most) = downloads::run(&url).await.unwrap();
-        assert_eq!((sent, most <= 3), (12, true), "{url}: {most} at a time");
+        let (sent, peak) = downloads::run(&url).await.unwrap();
+        assert_eq!((sent, peak <= 3), (12, true), "{url}: {peak} at a time");
     });
 }
 
 #[test]
-fn no_reader_sees_a_write_half_way() {
+fn readers_never_see_partial_write() {
     on_each_store(async |url| {
         assert_eq!(price_list::run(&url).await.unwrap(), 0, "{url}");
     });
 }
 
 #[test]
-fn transfers_in_all_directions_lose_no_money_and_end() {
+fn transfers_lose_no_money_and_do_not_deadlock() {
     on_each_store(async |url| {
         assert_eq!(transfers::run(&url).await.unwrap(), [0, 0, 0], "{url}");
     });
 }
 
 #[test]
-fn clients_follow_the_leader_to_the_next() {
+fn followers_see_each_new_leader() {
     on_each_store(async |url| {
         let mut leaders = leader::run(&url).await.unwrap();
         leaders.sort();
@@ -132,12 +132,12 @@ fn clients_follow_the_leader_to_the_next() {
 }
 
 #[test]
-fn an_owner_enters_again() {
+fn owner_reenters_lock() {
     on_each_store(async |url| assert!(reentrant::run(&url).await.unwrap(), "{url}"));
 }
 
 #[test]
-fn a_job_that_blocks_its_thread_keeps_its_lock() {
+fn blocking_job_keeps_its_lock() {
     on_each_store(async |url| {
         assert_eq!(blocking_job::run(&url).await.unwrap(), (80, true), "{url}");
         let fence = tokio::task::spawn_blocking(move || blocking_job::run_blocking(&url).unwrap())
@@ -148,15 +148,15 @@ fn a_job_that_blocks_its_thread_keeps_its_lock() {
 }
 
 #[test]
-fn two_programs_count_exactly_in_one_file() {
+fn two_clients_lose_no_increment_of_shared_file() {
     on_each_store(async |url| {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("counter");
         std::fs::write(&file, "0").unwrap();
         let count = || {
             let (url, file) = (url.clone(), file.clone());
-            let time = Duration::from_millis(200);
-            tokio::task::spawn_blocking(move || counter::increment(&url, &file, time).unwrap())
+            let duration = Duration::from_millis(200);
+            tokio::task::spawn_blocking(move || counter::increment(&url, &file, duration).unwrap())
         };
         let (first, second) = (count(), count());
         let total = first.await.unwrap() + second.await.unwrap();
@@ -165,7 +165,7 @@ fn two_programs_count_exactly_in_one_file() {
 }
 
 #[test]
-fn a_hold_goes_from_step_to_step() {
+fn hold_is_passed_between_ci_steps() {
     on_each_store(async |url| {
         let outcome = ci_steps::run(&url).await.unwrap();
         assert_eq!(outcome, (false, true, Released::Released), "{url}");
@@ -173,36 +173,32 @@ fn a_hold_goes_from_step_to_step() {
 }
 
 #[test]
-fn an_order_is_paid_once_however_often_it_is_asked_for() {
+fn order_is_paid_once_despite_repeated_requests() {
     on_each_store(async |url| {
         let service = web_orders::service(Client::connect(&url).await.unwrap());
-        let ask = |order: u64| {
+        let pay = |order: u64| {
             let request =
                 Request::post(format!("/orders/{order}/pay")).body(Body::empty()).unwrap();
-            let answer = service.clone().oneshot(request);
+            let response = service.clone().oneshot(request);
             async move {
-                let answer = answer.await.unwrap();
-                assert_eq!(answer.status(), StatusCode::OK);
-                to_bytes(answer.into_body(), 100).await.unwrap()
+                let response = response.await.unwrap();
+                assert_eq!(response.status(), StatusCode::OK);
+                to_bytes(response.into_body(), 100).await.unwrap()
             }
         };
-        let answers = futures_util::future::join_all((0..20).map(|n| ask(n % 2))).await;
-        assert_eq!(answers.iter().filter(|answer| ***answer == *b"paid\n").count(), 2, "{url}");
-        assert_eq!(
-            answers.iter().filter(|answer| ***answer == *b"paid before\n").count(),
-            18,
-            "{url}"
-        );
+        let bodies = futures_util::future::join_all((0..20).map(|n| pay(n % 2))).await;
+        assert_eq!(bodies.iter().filter(|body| ***body == *b"paid\n").count(), 2, "{url}");
+        assert_eq!(bodies.iter().filter(|body| ***body == *b"paid before\n").count(), 18, "{url}");
     });
 }
 
-const SERVICE: &str = "LEASEHOLD_TEST_SERVICE";
+const SERVICE_URL_VAR: &str = "LEASEHOLD_TEST_SERVICE";
 
 /// A web service that takes orders, and also holds the lock of a long job.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn service_process() {
-    let Ok(url) = env::var(SERVICE) else { return };
+    let Ok(url) = env::var(SERVICE_URL_VAR) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let locks = Client::connect(&url).await.unwrap();
@@ -222,7 +218,7 @@ fn start_service(url: &str) -> (Child, BufReader<ChildStdout>) {
     service
         .args(child::arguments(module_path!(), "service_process"))
         .args(["--nocapture"])
-        .env(SERVICE, url);
+        .env(SERVICE_URL_VAR, url);
     let mut service = service.stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(service.stdout.take().unwrap());
     let mut line = String::new();
@@ -233,14 +229,14 @@ fn start_service(url: &str) -> (Child, BufReader<ChildStdout>) {
     let mut socket = TcpStream::connect(line.trim().rsplit('/').next().unwrap()).unwrap();
     let request = b"POST /orders/1/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n";
     socket.write_all(request).unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    assert!(answer.ends_with("paid\n"), "{answer}");
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    assert!(response.ends_with("paid\n"), "{response}");
     (service, output)
 }
 
 #[test]
-fn a_service_that_ends_by_sigterm_releases_its_locks_at_once() {
+fn service_releases_its_locks_on_sigterm() {
     on_each_store(async |url| {
         if url.starts_with("memory:") {
             return;
@@ -260,7 +256,7 @@ fn a_service_that_ends_by_sigterm_releases_its_locks_at_once() {
 }
 
 #[test]
-fn an_example_is_read_at_a_glance() {
+fn examples_are_shorter_than_60_lines() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
     let files: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();

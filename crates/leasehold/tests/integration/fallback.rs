@@ -28,24 +28,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The duration of an access lease. Short, so that the tests need not wait a minute.
-const ACCESS_LEASE: Duration = Duration::from_secs(4);
+const ACCESS_TTL: Duration = Duration::from_secs(4);
 const TTL: Duration = Duration::from_secs(1);
 
 /// So long that a test fails if it has to wait for an access lease to expire.
-const LONG_ACCESS_LEASE: Duration = Duration::from_secs(120);
+const LONG_ACCESS_TTL: Duration = Duration::from_secs(120);
 
 /// `first_store` names the first store, since these tests reach it at several addresses.
-fn with_access_lease(span: Duration, database: &str, first_store: &str) -> String {
-    format!("{database}?access_lease_ms={}&first_store={first_store}", span.as_millis())
+fn fallback_url(access_ttl: Duration, database: &str, first_store: &str) -> String {
+    format!("{database}?access_lease_ms={}&first_store={first_store}", access_ttl.as_millis())
 }
 
 async fn connect(first: &str, database: &str) -> Client {
-    let fallback = with_access_lease(ACCESS_LEASE, database, "redis");
+    let fallback = fallback_url(ACCESS_TTL, database, "redis");
     Client::builder().fallback(fallback).connect(first).await.unwrap()
 }
 
-async fn connect_for_long(first: &str, database: &str) -> Client {
-    let fallback = with_access_lease(LONG_ACCESS_LEASE, database, "redis");
+async fn connect_long_ttl(first: &str, database: &str) -> Client {
+    let fallback = fallback_url(LONG_ACCESS_TTL, database, "redis");
     Client::builder().fallback(fallback).connect(first).await.unwrap()
 }
 
@@ -54,7 +54,7 @@ async fn acquire(client: &Client, name: &str) -> Guard {
     lock.acquire_timeout(Duration::from_secs(30)).await.unwrap().expect("it is free in time")
 }
 
-async fn token(client: &Client) -> Token {
+async fn next_token(client: &Client) -> Token {
     let guard = acquire(client, "a").await;
     let token = guard.token();
     guard.release().await.unwrap();
@@ -66,26 +66,26 @@ fn is_from_first(token: Token) -> bool {
     token.epoch() % 2 == 1
 }
 
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so().await {
-        assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
+async fn wait_until(failure: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let start = Instant::now();
+    while !condition().await {
+        assert!(start.elapsed() < Duration::from_secs(30), "{failure}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-struct Pair {
+struct MemoryPair {
     first: MemoryStore,
     second: MemoryStore,
     urls: [String; 2],
 }
 
-impl Pair {
-    fn new() -> Pair {
-        let urls = ["first", "second"].map(|which| format!("memory:{which} {:x}", World::unique()));
+impl MemoryPair {
+    fn new() -> MemoryPair {
+        let urls = ["first", "second"].map(|name| format!("memory:{name} {:x}", World::unique()));
         let [first, second] =
             urls.each_ref().map(|url| MemoryStore::named(&url["memory:".len()..]));
-        Pair { first, second, urls }
+        MemoryPair { first, second, urls }
     }
 
     async fn connect(&self) -> Client {
@@ -93,25 +93,25 @@ impl Pair {
     }
 }
 
-fn down() -> Option<Error> {
+fn outage() -> Option<Error> {
     Some(Error::unavailable("down for this test"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn locks_move_to_the_database_when_redis_dies_and_back_when_it_is_well() {
-    move_to_the_database_and_back(&PostgresServer::start().url()).await;
+async fn locks_move_to_postgres_and_back_when_redis_recovers() {
+    check_fallback_and_return(&PostgresServer::start().url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn locks_move_to_mysql_too() {
+async fn locks_move_to_mysql_and_back_when_redis_recovers() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
-    move_to_the_database_and_back(&server.url("app")).await;
+    check_fallback_and_return(&server.url("app")).await;
 }
 
-async fn move_to_the_database_and_back(database: &str) {
+async fn check_fallback_and_return(database: &str) {
     let mut redis = RedisServer::start();
     let client = connect(&redis.url(), database).await;
     let first = acquire(&client, "a").await;
@@ -125,12 +125,12 @@ async fn move_to_the_database_and_back(database: &str) {
     assert_eq!(listed[0].holders[0].token, Some(second.token()));
     second.release().await.unwrap();
     // A client that starts now does not need the first store.
-    assert!(!is_from_first(token(&connect(&redis.url(), database).await).await));
+    assert!(!is_from_first(next_token(&connect(&redis.url(), database).await).await));
 
     redis.restart();
-    let mut last = token(&client).await;
-    until("locks do not move back", async || {
-        let next = token(&client).await;
+    let mut last = next_token(&client).await;
+    wait_until("locks do not move back", async || {
+        let next = next_token(&client).await;
         assert!(next > last);
         last = next;
         is_from_first(next)
@@ -139,16 +139,16 @@ async fn move_to_the_database_and_back(database: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_that_was_renewed_ends_before_the_other_store_is_used() {
-    let pair = Pair::new();
-    let (holder, rival) = (pair.connect().await, pair.connect().await);
-    let ttl = ACCESS_LEASE * 3 / 4;
+async fn renewed_hold_is_lost_before_other_store_is_used() {
+    let pair = MemoryPair::new();
+    let (holder, contender) = (pair.connect().await, pair.connect().await);
+    let ttl = ACCESS_TTL * 3 / 4;
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     tokio::time::sleep(ttl + ttl / 2).await;
     assert_eq!(guard.state(), GuardState::Held);
 
-    pair.first.fail(down());
-    let next = acquire(&rival, "a").await;
+    pair.first.fail(outage());
+    let next = acquire(&contender, "a").await;
 
     assert_eq!(guard.state(), GuardState::Lost);
     assert!(next.token() > guard.token());
@@ -156,30 +156,30 @@ async fn a_hold_that_was_renewed_ends_before_the_other_store_is_used() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_redis_that_answers_but_is_full_counts_as_down() {
+async fn redis_out_of_memory_counts_as_down() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let client = connect(&redis.url(), &database.url()).await;
-    token(&client).await;
+    next_token(&client).await;
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
-    assert!(!is_from_first(token(&client).await));
-    tokio::time::sleep(ACCESS_LEASE * 3).await;
-    assert!(!is_from_first(token(&client).await), "locks moved back to a full server");
+    assert!(!is_from_first(next_token(&client).await));
+    tokio::time::sleep(ACCESS_TTL * 3).await;
+    assert!(!is_from_first(next_token(&client).await), "locks moved back to a full server");
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
-    until("locks do not move back", async || is_from_first(token(&client).await)).await;
+    wait_until("locks do not move back", async || is_from_first(next_token(&client).await)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_process_that_ends_after_redis_died_does_not_keep_the_others_from_the_database() {
+async fn shutdown_during_redis_outage_does_not_delay_fallback() {
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
-    let holder = connect_for_long(&redis.url(), &database.url()).await;
-    let waiter = connect_for_long(&redis.url(), &database.url()).await;
+    let holder = connect_long_ttl(&redis.url(), &database.url()).await;
+    let waiter = connect_long_ttl(&redis.url(), &database.url()).await;
     // The release is retried for one TTL, which is longer than the shutdown takes.
     let ttl = Duration::from_secs(10);
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     let lock = waiter.mutex("a").unwrap().ttl(ttl);
     let next = tokio::spawn(async move { lock.acquire_timeout(Duration::from_secs(60)).await });
-    until("no waiter appears", async || {
+    wait_until("no waiter appears", async || {
         holder.list().await.unwrap().iter().any(|lock| !lock.waiters.is_empty())
     })
     .await;
@@ -194,43 +194,43 @@ async fn a_process_that_ends_after_redis_died_does_not_keep_the_others_from_the_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_process_without_a_lock_notices_that_redis_died() {
+async fn idle_client_detects_redis_outage() {
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
-    let idle = connect_for_long(&redis.url(), &database.url()).await;
-    assert!(is_from_first(token(&idle).await));
+    let idle = connect_long_ttl(&redis.url(), &database.url()).await;
+    assert!(is_from_first(next_token(&idle).await));
 
     redis.kill();
 
-    let other = connect_for_long(&redis.url(), &database.url()).await;
-    assert!(!is_from_first(token(&other).await));
+    let other = connect_long_ttl(&redis.url(), &database.url()).await;
+    assert!(!is_from_first(next_token(&other).await));
 }
 
 #[tokio::test]
-async fn an_access_lease_is_given_up_again_if_the_database_did_not_answer() {
-    let pair = Pair::new();
-    let idle = connect_for_long(&pair.urls[0], &pair.urls[1]).await;
-    token(&idle).await;
-    pair.first.fail(down());
-    pair.second.fail(down());
+async fn access_lease_release_is_retried_after_database_outage() {
+    let pair = MemoryPair::new();
+    let idle = connect_long_ttl(&pair.urls[0], &pair.urls[1]).await;
+    next_token(&idle).await;
+    pair.first.fail(outage());
+    pair.second.fail(outage());
     // By then the client has detected the outage, and its request to the database has failed.
-    tokio::time::sleep(LONG_ACCESS_LEASE / 15).await;
+    tokio::time::sleep(LONG_ACCESS_TTL / 15).await;
 
     pair.second.fail(None);
 
-    let other = connect_for_long(&pair.urls[0], &pair.urls[1]).await;
-    assert!(!is_from_first(token(&other).await));
+    let other = connect_long_ttl(&pair.urls[0], &pair.urls[1]).await;
+    assert!(!is_from_first(next_token(&other).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn short_processes_in_turns_with_and_without_redis_stay_in_one_store() {
+async fn short_lived_clients_do_not_flap_between_stores() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let proxy = Proxy::for_port(redis.port());
     proxy.reject_connections(true);
     let epoch = async |first: &str, first_store: &str| {
-        let fallback = with_access_lease(LONG_ACCESS_LEASE, &database.url(), first_store);
+        let fallback = fallback_url(LONG_ACCESS_TTL, &database.url(), first_store);
         let client = Client::builder().fallback(fallback).connect(first).await.unwrap();
-        let epoch = token(&client).await.epoch();
+        let epoch = next_token(&client).await.epoch();
         client.shutdown().await;
         epoch
     };
@@ -245,15 +245,15 @@ async fn short_processes_in_turns_with_and_without_redis_stay_in_one_store() {
 }
 
 #[tokio::test]
-async fn after_the_last_change_of_store_locks_need_no_wait() {
-    let pair = Pair::new();
-    use_up_changes(&pair.second).await;
+async fn locks_need_no_wait_after_last_possible_switch() {
+    let pair = MemoryPair::new();
+    exhaust_switches(&pair.second).await;
 
     // The name of the first store does not matter any more.
     for first_store in ["redis", "another"] {
         // Tried more than once, since a busy machine may need too long.
-        until("a new client gets no lock at once", async || {
-            let fallback = with_access_lease(LONG_ACCESS_LEASE, &pair.urls[1], first_store);
+        wait_until("a new client gets no lock at once", async || {
+            let fallback = fallback_url(LONG_ACCESS_TTL, &pair.urls[1], first_store);
             let client = Client::builder().fallback(fallback).connect(&pair.urls[0]).await.unwrap();
             let guard = client.mutex("a").unwrap().ttl(TTL).try_acquire().await;
             guard.is_ok_and(|guard| guard.is_some_and(|guard| !is_from_first(guard.token())))
@@ -263,13 +263,15 @@ async fn after_the_last_change_of_store_locks_need_no_wait() {
 }
 
 /// Switches between the stores until no epochs are left.
-async fn use_up_changes(database: &MemoryStore) {
-    let world = World::with_thread("changes").unwrap();
-    let (about, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
-    let engine = database.engine(Context { world: world.clone(), client: 1, about, events });
-    let send = async |number: u64, wish: AccessWish| {
+async fn exhaust_switches(database: &MemoryStore) {
+    let runtime = World::with_thread("changes").unwrap();
+    let (info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
+    let engine =
+        database.engine(Context { world: runtime.clone(), client: 1, about: info, events });
+    let send = async |number: u64, operation: AccessWish| {
         let (first, history) = ("redis".into(), "".into());
-        let request = AccessRequest { client: 1, number, first, wish, span: TTL, history };
+        let request =
+            AccessRequest { client: 1, number, first, wish: operation, span: TTL, history };
         engine.access(request, leasehold::Instant::FAR).await.unwrap()
     };
     let (mut number, mut store) = (0, WhichStore::Second);
@@ -278,151 +280,150 @@ async fn use_up_changes(database: &MemoryStore) {
         store = if number % 2 == 0 { WhichStore::Second } else { WhichStore::First };
     }
     assert_eq!(number, 1021);
-    world.stop();
+    runtime.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_process_that_is_cut_off_is_told_so_and_the_others_notice_nothing() {
+async fn partitioned_client_fails_without_affecting_others() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let proxy = Proxy::for_port(redis.port());
-    let near = connect(&redis.url(), &database.url()).await;
-    let far = connect(&proxy.url(), &database.url()).await;
-    let (before, _) = (token(&near).await, token(&far).await);
+    let connected = connect(&redis.url(), &database.url()).await;
+    let cut_off = connect(&proxy.url(), &database.url()).await;
+    let (before, _) = (next_token(&connected).await, next_token(&cut_off).await);
     proxy.reject_connections(true);
     proxy.reset_connections();
 
-    until("the client reports no partition", async || {
-        let refused = far.mutex("b").unwrap().ttl(TTL).try_acquire().await;
-        assert!(is_from_first(token(&near).await));
-        refused.is_err_and(|error| {
-            let why = "memory: redis cannot be reached from here, and 1 other clients use it";
-            error.to_string().contains(why.trim_start_matches("memory: "))
+    wait_until("the client reports no partition", async || {
+        let result = cut_off.mutex("b").unwrap().ttl(TTL).try_acquire().await;
+        assert!(is_from_first(next_token(&connected).await));
+        result.is_err_and(|error| {
+            let expected = "memory: redis cannot be reached from here, and 1 other clients use it";
+            error.to_string().contains(expected.trim_start_matches("memory: "))
         })
     })
     .await;
     proxy.reject_connections(false);
-    let after = token(&far).await;
+    let after = next_token(&cut_off).await;
     assert_eq!(before.epoch(), after.epoch(), "the store never changed");
 }
 
 #[tokio::test]
-async fn all_guards_report_a_loss_before_the_access_lease_ends_if_the_database_dies() {
-    let pair = Pair::new();
+async fn database_outage_loses_holds_before_access_lease_expires() {
+    let pair = MemoryPair::new();
     let client = pair.connect().await;
     let guard = acquire(&client, "a").await;
-    pair.second.fail(down());
-    tokio::time::sleep(ACCESS_LEASE / 2).await;
+    pair.second.fail(outage());
+    tokio::time::sleep(ACCESS_TTL / 2).await;
     assert_eq!(guard.state(), GuardState::Held, "the access lease is still valid");
-    tokio::time::sleep(ACCESS_LEASE / 2).await;
+    tokio::time::sleep(ACCESS_TTL / 2).await;
     assert_eq!(guard.state(), GuardState::Lost);
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("the active store is unknown"), "{error}");
     pair.second.fail(None);
-    assert!(token(&client).await > guard.token());
+    assert!(next_token(&client).await > guard.token());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn after_a_fail_over_of_the_database_no_store_is_used_before_all_old_access_leases_have_ended()
- {
+async fn database_failover_waits_for_old_access_leases() {
     let (redis, mut database) = (RedisServer::start(), PostgresServer::start());
     let client = connect(&redis.url(), &database.url()).await;
     let other = connect(&redis.url(), &database.url()).await;
     let guard = acquire(&client, "a").await;
 
     database.fail_over();
-    let begun = Instant::now();
-    let refused = loop {
-        let refused = other.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
-        if !refused.to_string().contains("does not respond") {
-            break refused;
+    let start = Instant::now();
+    let error = loop {
+        let error = other.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
+        if !error.to_string().contains("does not respond") {
+            break error;
         }
     };
-    assert!(refused.to_string().contains("postgres has failed over"), "{refused}");
+    assert!(error.to_string().contains("postgres has failed over"), "{error}");
     acquire(&other, "b").await.release().await.unwrap();
-    assert!(begun.elapsed() >= ACCESS_LEASE);
+    assert!(start.elapsed() >= ACCESS_TTL);
     assert_eq!(guard.state(), GuardState::Held, "an access lease that was not lost is renewed");
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn stores_that_do_not_fit_are_refused() {
-    let refused = async |first: &str, fallback: &str| {
+async fn incompatible_stores_are_rejected() {
+    let rejection = async |first: &str, fallback: &str| {
         let error = Client::builder().fallback(fallback).connect(first).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         error.to_string()
     };
-    let (pair, redis) = (Pair::new(), RedisServer::start());
+    let (pair, redis) = (MemoryPair::new(), RedisServer::start());
     let client = pair.connect().await;
-    token(&client).await;
-    let why = refused("memory:another", &pair.urls[1]).await;
-    assert_eq!(why, "1 other clients use redis with memory: all clients must name the same stores");
-    let why = refused(&redis.url(), "memory:").await;
-    assert_eq!(why, "memory cannot stand in for redis: other hosts do not share it");
+    next_token(&client).await;
+    let msg = rejection("memory:another", &pair.urls[1]).await;
+    assert_eq!(msg, "1 other clients use redis with memory: all clients must name the same stores");
+    let msg = rejection(&redis.url(), "memory:").await;
+    assert_eq!(msg, "memory cannot stand in for redis: other hosts do not share it");
     assert!(
-        refused("postgres://h/db", "postgres://h/db").await.contains("a fallback is for redis")
+        rejection("postgres://h/db", "postgres://h/db").await.contains("a fallback is for redis")
     );
     let directory = tempfile::tempdir().unwrap();
-    let why =
-        refused(&redis.url(), &format!("sqlite:{}/locks.db", directory.path().display())).await;
-    assert_eq!(why, "sqlite cannot stand in for redis: other hosts do not share it");
+    let msg =
+        rejection(&redis.url(), &format!("sqlite:{}/locks.db", directory.path().display())).await;
+    assert_eq!(msg, "sqlite cannot stand in for redis: other hosts do not share it");
     for (store, url) in
         [("etcd", EtcdServer::start().url()), ("zookeeper", ZookeeperServer::start().url())]
     {
-        let why = refused(&redis.url(), &url).await;
+        let msg = rejection(&redis.url(), &url).await;
         assert!(
-            why.starts_with(&format!(
+            msg.starts_with(&format!(
                 "{store}: this store cannot decide which of two stores is in use"
             )),
-            "{why}"
+            "{msg}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_lock_with_a_fall_back_cannot_outlive_its_process() {
-    let client = Pair::new().connect().await;
+async fn lock_with_fallback_cannot_be_detached() {
+    let client = MemoryPair::new().connect().await;
     let error = acquire(&client, "a").await.detach().await.unwrap_err();
     assert!(error.to_string().contains("cannot outlive its process"), "{error}");
 }
 
 /// Counts the locks that exclude no other process.
 #[derive(Default)]
-struct Unprotected(AtomicUsize);
+struct UnprotectedCount(AtomicUsize);
 
-impl Observer for Unprotected {
+impl Observer for UnprotectedCount {
     fn saw(&self, event: &Observed) {
         self.0.fetch_add(usize::from(matches!(event.what, What::Unprotected)), Ordering::Relaxed);
     }
 }
 
 #[tokio::test]
-async fn the_unsafe_mode_goes_on_alone_and_warns_at_each_use() {
-    let (pair, seen) = (Pair::new(), Arc::new(Unprotected::default()));
-    let builder = Client::builder().fallback(Fallback::LocalUnsafe).observer(seen.clone());
+async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
+    let (pair, count) = (MemoryPair::new(), Arc::new(UnprotectedCount::default()));
+    let builder = Client::builder().fallback(Fallback::LocalUnsafe).observer(count.clone());
     let client = builder.connect(&pair.urls[0]).await.unwrap();
-    token(&client).await;
-    assert_eq!(seen.0.load(Ordering::Relaxed), 0);
-    pair.first.fail(down());
+    next_token(&client).await;
+    assert_eq!(count.0.load(Ordering::Relaxed), 0);
+    pair.first.fail(outage());
     for _ in 0..3 {
-        token(&client).await;
+        next_token(&client).await;
     }
-    until("not every use is reported", async || seen.0.load(Ordering::Relaxed) == 3).await;
+    wait_until("not every use is reported", async || count.0.load(Ordering::Relaxed) == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn locks_of_sentinel_and_cluster_move_to_the_database_too() {
+async fn sentinel_and_cluster_locks_move_to_database() {
     let (mut deployment, mut cluster) = (Deployment::start(0), RedisCluster::start(0));
     for (url, servers) in
         [(deployment.url(), &mut deployment.servers), (cluster.url(), &mut cluster.nodes)]
     {
         let database = PostgresServer::start();
         let client = connect(&url, &database.url()).await;
-        assert!(is_from_first(token(&client).await));
+        assert!(is_from_first(next_token(&client).await));
         servers.iter_mut().for_each(RedisServer::kill);
-        assert!(!is_from_first(token(&client).await));
+        assert!(!is_from_first(next_token(&client).await));
     }
 }

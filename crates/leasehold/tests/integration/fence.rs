@@ -31,7 +31,7 @@ fn writers() -> [(Fence, bool); 9] {
 }
 
 /// Runs one transaction per writer, on PostgreSQL or MySQL.
-macro_rules! only_newer_holders_write {
+macro_rules! assert_fencing {
     ($pool:expr, $call:ident) => {
         let pool = $pool;
         sqlx::query(fence(1, 1).$call("stock").create_table).execute(&pool).await.unwrap();
@@ -52,34 +52,34 @@ macro_rules! only_newer_holders_write {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn rows_of_postgres_refuse_a_late_holder() {
+async fn postgres_rejects_stale_holder() {
     let server = PostgresServer::start();
-    only_newer_holders_write!(PgPool::connect(&server.url()).await.unwrap(), sql);
+    assert_fencing!(PgPool::connect(&server.url()).await.unwrap(), sql);
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn rows_of_mysql_refuse_a_late_holder() {
+async fn mysql_rejects_stale_holder() {
     // Without strict mode, the server stores some invalid values instead of rejecting them.
     let server = MysqlServer::start_with(&["--sql-mode="]);
     server.query("CREATE DATABASE app");
-    only_newer_holders_write!(MySqlPool::connect(&server.url("app")).await.unwrap(), mysql);
+    assert_fencing!(MySqlPool::connect(&server.url("app")).await.unwrap(), mysql);
 }
 
 #[test]
-fn rows_of_sqlite_refuse_a_late_holder() {
+fn sqlite_rejects_stale_holder() {
     let database = rusqlite::Connection::open_in_memory().unwrap();
     database.execute(fence(1, 1).sql("stock").create_table, []).unwrap();
     for (fence, may_write) in writers() {
         let SqlFence { sql, resource, token, claim, .. } = fence.sql("stock");
-        let checked = database.execute(sql, (resource, token, claim));
-        assert_eq!(checked.is_ok(), may_write, "{fence}: {checked:?}");
+        let result = database.execute(sql, (resource, token, claim));
+        assert_eq!(result.is_ok(), may_write, "{fence}: {result:?}");
     }
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_value_in_redis_refuses_a_late_holder() {
+fn redis_rejects_stale_holder() {
     let server = RedisServer::start();
     let mut connection = server.connection();
     for (fence, may_write) in writers() {
@@ -87,9 +87,9 @@ fn a_value_in_redis_refuses_a_late_holder() {
         let mut set = redis::cmd("EVAL");
         set.arg(script.script).arg(2).arg(script.value_key).arg(script.fence_key);
         let set = set.arg(script.token).arg(script.claim).arg(fence.to_string());
-        let answer = set.exec(&mut connection);
-        assert_eq!(answer.is_ok(), may_write, "{fence}: {answer:?}");
-        if let Err(error) = answer {
+        let reply = set.exec(&mut connection);
+        assert_eq!(reply.is_ok(), may_write, "{fence}: {reply:?}");
+        if let Err(error) = reply {
             assert_eq!(error.code(), Some("STALE"));
         }
         let value: String = server.query(&["GET", "stock"]);
@@ -98,12 +98,12 @@ fn a_value_in_redis_refuses_a_late_holder() {
 }
 
 #[tokio::test]
-async fn a_service_refuses_a_late_holder() {
+async fn checker_rejects_stale_holder() {
     let checker = Checker::new();
     for (fence, may_write) in writers() {
-        let checked = checker.enter("stock", fence).await;
-        assert_eq!(checked.is_ok(), may_write, "{fence}: {checked:?}");
-        if let Err(error) = checked {
+        let result = checker.enter("stock", fence).await;
+        assert_eq!(result.is_ok(), may_write, "{fence}: {result:?}");
+        if let Err(error) = result {
             assert_eq!(error.kind(), ErrorKind::Lost);
         }
     }
@@ -111,7 +111,7 @@ async fn a_service_refuses_a_late_holder() {
 }
 
 #[tokio::test]
-async fn a_newer_holder_waits_for_the_write_that_is_under_way() {
+async fn newer_holder_waits_for_write_in_progress() {
     let checker = Checker::new();
     let writing = checker.enter("stock", fence(1, 1)).await.unwrap();
 
@@ -123,7 +123,7 @@ async fn a_newer_holder_waits_for_the_write_that_is_under_way() {
 }
 
 #[tokio::test]
-async fn a_guard_gives_its_fence() {
+async fn fence_of_guard_round_trips_as_text() {
     let client = Client::connect("memory:").await.unwrap();
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
     let fence: Fence = guard.fence().to_string().parse().unwrap();

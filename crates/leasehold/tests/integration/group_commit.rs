@@ -29,10 +29,10 @@ macro_rules! on_each_database {
 
 on_each_database!(
     concurrent_requests_share_commits,
-    each_lock_of_a_batch_gets_its_own_result,
+    each_lock_in_batch_gets_its_own_result,
     overlapping_batches_exclude_each_other,
     blocked_rows_delay_no_other_renewal,
-    a_lost_batch_leaves_no_lock_behind,
+    lost_batch_reply_leaves_no_lock_behind,
 );
 
 fn mutexes(client: &Client, prefix: &str, count: usize) -> Vec<Lock> {
@@ -70,11 +70,11 @@ async fn concurrent_requests_share_commits(database: &Database) {
     assert_eq!(client.list().await.unwrap(), []);
 }
 
-async fn each_lock_of_a_batch_gets_its_own_result(database: &Database) {
+async fn each_lock_in_batch_gets_its_own_result(database: &Database) {
     let client = Client::connect(&database.url()).await.unwrap();
-    let rival = Client::connect(&database.url()).await.unwrap();
-    let _held = acquire_all(&mutexes(&rival, "held", 10)).await;
-    release_all(acquire_all(&mutexes(&rival, "used", 10)).await).await;
+    let contender = Client::connect(&database.url()).await.unwrap();
+    let _held = acquire_all(&mutexes(&contender, "held", 10)).await;
+    release_all(acquire_all(&mutexes(&contender, "used", 10)).await).await;
     database.query("ALTER TABLE {table} ADD CONSTRAINT rejects CHECK (name NOT LIKE 'bad:%')");
     let locks = ["new", "used", "held", "bad"].map(|prefix| mutexes(&client, prefix, 10)).concat();
 
@@ -83,7 +83,7 @@ async fn each_lock_of_a_batch_gets_its_own_result(database: &Database) {
     for (number, result) in results.iter().enumerate() {
         match (number / 10, result) {
             (0 | 1, Ok(Some(guard))) => {
-                let holders = rival.inspect(guard.resource()).await.unwrap().holders;
+                let holders = contender.inspect(guard.resource()).await.unwrap().holders;
                 assert_eq!(holders[0].claim, Some(guard.claim()));
                 assert_eq!(holders[0].token, Some(guard.token()));
             }
@@ -151,16 +151,16 @@ async fn blocked_rows_delay_no_other_renewal(database: &Database) {
     acquire_all(&with_ttl("blocked", 6)).await;
 }
 
-async fn a_lost_batch_leaves_no_lock_behind(database: &Database) {
+async fn lost_batch_reply_leaves_no_lock_behind(database: &Database) {
     let (proxy, url) = database.proxy();
     let client = Client::connect(&url).await.unwrap();
-    let written = || database.query("SELECT name FROM {table} WHERE body <> ''").len();
+    let row_count = || database.query("SELECT name FROM {table} WHERE body <> ''").len();
     proxy.lose_replies(true);
     let mut waiting = JoinSet::new();
     for lock in mutexes(&client, "a", 50) {
         waiting.spawn(async move { lock.acquire().await });
     }
-    until("a batch is committed", async || written() > 0).await;
+    until("a batch is committed", async || row_count() > 0).await;
 
     waiting.shutdown().await;
     proxy.lose_replies(false);
@@ -171,62 +171,62 @@ async fn a_lost_batch_leaves_no_lock_behind(database: &Database) {
 }
 
 #[tokio::test]
-async fn an_insert_into_a_locked_gap_on_mysql_locks_no_other_row() {
+async fn mysql_insert_into_locked_gap_locks_no_other_row() {
     let database = Database::mysql();
     let holder = Client::connect(&database.url()).await.unwrap();
     let _guards = acquire_all(&mutexes(&holder, "a", 10)).await;
-    let rival = Client::connect(&database.url()).await.unwrap();
+    let contender = Client::connect(&database.url()).await.unwrap();
     let _transaction = database.lock_rows(&[]).await;
 
-    let locks = [mutexes(&rival, "a", 10), mutexes(&rival, "gap", 10)].concat();
+    let locks = [mutexes(&contender, "a", 10), mutexes(&contender, "gap", 10)].concat();
     let claims = tokio::spawn(async move { join_all(locks.iter().map(Lock::try_acquire)).await });
 
-    let waits = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
-    until("an insert waits", async || !database.query(waits)[0].ends_with("\t0")).await;
+    let waits_sql = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
+    until("an insert waits", async || !database.query(waits_sql)[0].ends_with("\t0")).await;
     database.query("SELECT name FROM {table} WHERE name = 'a:5' FOR UPDATE NOWAIT");
     claims.abort();
 }
 
 /// Otherwise the backend of each retry would wait until the transaction ends.
 #[tokio::test]
-async fn a_wait_for_a_row_ends_behind_a_pooler() {
+async fn row_lock_wait_times_out_behind_pooler() {
     let database = Database::pooled();
     let holder = Client::connect(&database.url()).await.unwrap();
     let guards = acquire_all(&mutexes(&holder, "a", 1)).await;
     let _transaction = database.lock_rows(&guards).await;
-    let rival = Client::connect(&database.url()).await.unwrap();
+    let contender = Client::connect(&database.url()).await.unwrap();
 
-    let claim = mutexes(&rival, "a", 1)[0].try_acquire().await;
-    let release = rival.revoke("a:0", true).await;
+    let claim = mutexes(&contender, "a", 1)[0].try_acquire().await;
+    let release = contender.revoke("a:0", true).await;
 
     assert!(claim.is_err() && release.is_err());
-    rival.shutdown().await;
-    let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-    until("no backend waits", async || database.query(waiting).is_empty()).await;
+    contender.shutdown().await;
+    let waits_sql = "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    until("no backend waits", async || database.query(waits_sql).is_empty()).await;
 }
 
 /// The server sends rows before it commits, and a frozen client does not read them.
 #[tokio::test]
-async fn a_batch_on_postgres_reads_large_records_after_its_commit() {
+async fn postgres_batch_reads_large_records_after_commit() {
     let database = Database::postgres();
     let holder = Client::connect(&database.url()).await.unwrap();
     let _guards = acquire_all(&mutexes(&holder, "a", 40)).await;
     database.query("UPDATE {table} SET body = body || 'i 0 ' || repeat('x', 30000) || E'\\n'");
     // Only a read that is not part of a write needs this statement.
-    let reads = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '-- Reads records%'";
-    let rival = Client::connect(&database.url()).await.unwrap();
-    let locks = mutexes(&rival, "a", 40);
+    let reads_sql = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '-- Reads records%'";
+    let contender = Client::connect(&database.url()).await.unwrap();
+    let locks = mutexes(&contender, "a", 40);
 
     until("a batch is followed by a read", async || {
         let results = join_all(locks.iter().map(Lock::try_acquire)).await;
         assert!(results.iter().all(|result| matches!(result, Ok(None))), "{results:?}");
-        database.query(reads) != ["0"]
+        database.query(reads_sql) != ["0"]
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_batch_on_postgres_notifies_each_waiter() {
+async fn postgres_batch_notifies_each_waiter() {
     let database = Database::postgres();
     let holder = Client::connect(&database.url()).await.unwrap();
     let waiter = Client::connect(&database.url()).await.unwrap();

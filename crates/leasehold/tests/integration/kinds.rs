@@ -17,14 +17,14 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(4);
-const SOON: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
 /// One test for each store.
-macro_rules! every_kind {
+macro_rules! store_tests {
     ($($(#[$only:meta])? $store:ident),* $(,)?) => {
         $($(#[$only])?
         #[test]
@@ -32,21 +32,21 @@ macro_rules! every_kind {
             let store = crate::support::$store::open();
             runtime().block_on(async {
                 let (one, two) = (connect(&store).await, connect(&store).await);
-                permits_are_shared(&one, &two).await;
-                readers_share_and_wait_behind_a_writer(&one, &two).await;
+                check_semaphore(&one, &two).await;
+                check_rw_lock(&one, &two).await;
                 // On object storage, a waiter polls every 2 s.
-                let limit = if stringify!($store) == "objects" { SOON } else { MIN_HOLD * 20 };
-                the_rate_is_limited_and_reached(&one, &two, limit).await;
-                only_one_holds_alone([&one, &two], &Alone::ALL).await;
-                each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
-                each_claim_shows_its_label(&one, &two, one.rw_lock("rw").unwrap().write()).await;
-                a_hold_changes_its_minimum(&one, &two).await;
+                let limit = if stringify!($store) == "objects" { MAX_WAIT } else { MIN_HOLD * 20 };
+                check_rate_limit(&one, &two, limit).await;
+                check_mutual_exclusion([&one, &two], &Kind::ALL).await;
+                check_labels(&one, &two, one.mutex("labelled").unwrap()).await;
+                check_labels(&one, &two, one.rw_lock("rw").unwrap().write()).await;
+                check_set_min_hold(&one, &two).await;
             });
         })*
     };
 }
 
-every_kind! {
+store_tests! {
     fallback,
     memory,
     #[cfg(all(feature = "etcd", feature = "_servers"))]
@@ -70,16 +70,16 @@ every_kind! {
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn redlock_has_the_kinds_with_one_holder_and_refuses_the_others() {
+fn redlock_supports_only_exclusive_kinds() {
     let store = crate::support::redlock::open();
     runtime().block_on(async {
         let (one, two) = (connect(&store).await, connect(&store).await);
-        let refused = [one.semaphore("a", 2).unwrap_err(), one.rw_lock("a").unwrap_err()];
-        assert!(refused.iter().all(|error| error.kind() == ErrorKind::Unsupported), "{refused:?}");
-        let ways = [Alone::Mutex, Alone::SemaphoreOfOne, Alone::SetOfOne, Alone::Leader];
-        only_one_holds_alone([&one, &two], &ways).await;
-        each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
-        a_hold_changes_its_minimum(&one, &two).await;
+        let errors = [one.semaphore("a", 2).unwrap_err(), one.rw_lock("a").unwrap_err()];
+        assert!(errors.iter().all(|error| error.kind() == ErrorKind::Unsupported), "{errors:?}");
+        let kinds = [Kind::Mutex, Kind::SemaphoreOfOne, Kind::SetOfOne, Kind::Leader];
+        check_mutual_exclusion([&one, &two], &kinds).await;
+        check_labels(&one, &two, one.mutex("labelled").unwrap()).await;
+        check_set_min_hold(&one, &two).await;
     });
 }
 
@@ -89,77 +89,77 @@ async fn connect(store: &dyn Store) -> Client {
 }
 
 /// `lock` is an exclusive lock of `owner`.
-async fn each_claim_shows_its_label(own: &Client, other: &Client, lock: Lock) {
-    let holder_shows = async |label: Option<&str>| {
-        let shown = async |client: &Client| {
-            let seen = client.inspect(lock.resource()).await.ok()?;
-            Some(seen.holders.first()?.about.clone()?.label)
+async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
+    let await_label = async |label: Option<&str>| {
+        let holder_label = async |client: &Client| {
+            let inspection = client.inspect(lock.resource()).await.ok()?;
+            Some(inspection.holders.first()?.about.clone()?.label)
         };
-        for client in [own, other] {
-            let settles = async {
-                while shown(client).await != Some(label.map(String::from)) {
+        for client in [owner, other] {
+            let matched = async {
+                while holder_label(client).await != Some(label.map(String::from)) {
                     sleep(Duration::from_millis(50)).await;
                 }
             };
-            timeout(SOON, settles).await.unwrap_or_else(|_| panic!("{label:?} is not shown"));
+            timeout(MAX_WAIT, matched).await.unwrap_or_else(|_| panic!("{label:?} is not shown"));
         }
     };
     let first = lock.clone().label("order \"1\"\n").acquire().await.unwrap();
     let second = lock.clone().label("订单 2");
     let second = tokio::spawn(async move { second.acquire().await.unwrap() });
 
-    holder_shows(Some("order \"1\"\n")).await;
+    await_label(Some("order \"1\"\n")).await;
     drop(first);
     let second = second.await.unwrap();
-    holder_shows(Some("订单 2")).await;
+    await_label(Some("订单 2")).await;
     drop(second);
 }
 
-async fn a_hold_changes_its_minimum(one: &Client, two: &Client) {
+async fn check_set_min_hold(one: &Client, two: &Client) {
     let hour = Duration::from_secs(3600);
     let guard = one.mutex("minimum").unwrap().min_hold(hour).acquire().await.unwrap();
     guard.set_min_hold(Duration::ZERO).unwrap();
     drop(guard);
 
-    let guard = timeout(SOON, two.mutex("minimum").unwrap().acquire()).await.unwrap().unwrap();
+    let guard = timeout(MAX_WAIT, two.mutex("minimum").unwrap().acquire()).await.unwrap().unwrap();
     assert_eq!(guard.set_min_hold(hour * 25).unwrap_err().kind(), ErrorKind::Config);
     guard.set_min_hold(hour).unwrap();
     guard.release().await.unwrap();
     assert!(one.mutex("minimum").unwrap().try_acquire().await.unwrap().is_none());
 }
 
-async fn permits_are_shared(one: &Client, two: &Client) {
-    let of = |client: &Client| client.semaphore("s", 3).unwrap().ttl(TTL);
-    let (here, there) = (of(one), of(two));
-    let pair = here.acquire_many(2).await.unwrap();
-    let last = there.acquire().await.unwrap();
-    assert!(here.try_acquire().await.unwrap().is_none());
+async fn check_semaphore(one: &Client, two: &Client) {
+    let semaphore = |client: &Client| client.semaphore("s", 3).unwrap().ttl(TTL);
+    let (lock1, lock2) = (semaphore(one), semaphore(two));
+    let two_permits = lock1.acquire_many(2).await.unwrap();
+    let last = lock2.acquire().await.unwrap();
+    assert!(lock1.try_acquire().await.unwrap().is_none());
 
     assert_eq!(one.resize("s", 4).await.unwrap(), Some(3));
-    let fourth = there.try_acquire().await.unwrap().expect("the resize added a permit");
-    assert!(here.try_acquire().await.unwrap().is_none());
+    let fourth = lock2.try_acquire().await.unwrap().expect("the resize added a permit");
+    assert!(lock1.try_acquire().await.unwrap().is_none());
     let held = one.inspect("s").await.unwrap().holders;
     assert_eq!(held.iter().filter_map(|holder| holder.permits).sum::<u32>(), 4, "{held:?}");
 
     // With a fallback, `detach` fails and the hold is released.
     if let Ok(detached) = last.detach().await {
-        let claimed = one.claimed("s", detached.claim).unwrap();
-        assert!(claimed.renew(TTL).await.unwrap().is_some());
+        let hold = one.claimed("s", detached.claim).unwrap();
+        assert!(hold.renew(TTL).await.unwrap().is_some());
         for _ in 0..2 {
-            claimed.release().await.unwrap();
+            hold.release().await.unwrap();
         }
     }
-    let again = timeout(SOON, here.acquire()).await.unwrap().unwrap();
-    assert!(there.try_acquire().await.unwrap().is_none(), "two releases free only one permit");
-    drop((pair, fourth, again));
-    assert!(timeout(SOON, there.acquire_many(3)).await.unwrap().is_ok());
+    let reacquired = timeout(MAX_WAIT, lock1.acquire()).await.unwrap().unwrap();
+    assert!(lock2.try_acquire().await.unwrap().is_none(), "two releases free only one permit");
+    drop((two_permits, fourth, reacquired));
+    assert!(timeout(MAX_WAIT, lock2.acquire_many(3)).await.unwrap().is_ok());
 }
 
-async fn readers_share_and_wait_behind_a_writer(one: &Client, two: &Client) {
-    let (here, there) = (one.rw_lock("l").unwrap(), two.rw_lock("l").unwrap());
-    let read = || here.read().ttl(TTL);
-    let readers = [read().acquire().await.unwrap(), there.read().ttl(TTL).acquire().await.unwrap()];
-    let write = there.write().ttl(TTL);
+async fn check_rw_lock(one: &Client, two: &Client) {
+    let (lock1, lock2) = (one.rw_lock("l").unwrap(), two.rw_lock("l").unwrap());
+    let read = || lock1.read().ttl(TTL);
+    let readers = [read().acquire().await.unwrap(), lock2.read().ttl(TTL).acquire().await.unwrap()];
+    let write = lock2.write().ttl(TTL);
     let writing = tokio::spawn(async move { write.acquire().await.unwrap() });
     crate::support::scenarios::until("no writer waits", async || {
         !one.inspect("l").await.unwrap().waiters.is_empty()
@@ -168,37 +168,37 @@ async fn readers_share_and_wait_behind_a_writer(one: &Client, two: &Client) {
     assert!(read().try_acquire().await.unwrap().is_none(), "the writer came first");
     drop(readers);
 
-    let writer = timeout(SOON, writing).await.unwrap().unwrap();
+    let writer = timeout(MAX_WAIT, writing).await.unwrap().unwrap();
     assert!(read().try_acquire().await.unwrap().is_none());
     writer.downgrade().await.unwrap();
     let reader = read().try_acquire().await.unwrap().expect("the writer has downgraded");
-    assert!(there.write().try_acquire().await.unwrap().is_none());
+    assert!(lock2.write().try_acquire().await.unwrap().is_none());
     drop((writer, reader));
-    assert!(timeout(SOON, here.write().acquire()).await.unwrap().is_ok());
+    assert!(timeout(MAX_WAIT, lock1.write().acquire()).await.unwrap().is_ok());
 }
 
 /// With two permits, two jobs may start in each such period.
 const MIN_HOLD: Duration = Duration::from_millis(400);
 
-async fn the_rate_is_limited_and_reached(one: &Client, two: &Client, most: Duration) {
-    let begun = Instant::now();
+async fn check_rate_limit(one: &Client, two: &Client, max_duration: Duration) {
+    let start = Instant::now();
     let job = |client: &Client| {
         let lock = client.semaphore("rate", 2).unwrap().min_hold(MIN_HOLD);
         tokio::spawn(async move { lock.acquire().await.unwrap().release().await.unwrap() })
     };
     let jobs: Vec<_> = (0..6).flat_map(|_| [job(one), job(two)]).collect();
     for job in jobs {
-        timeout(SOON, job).await.unwrap().unwrap();
+        timeout(MAX_WAIT, job).await.unwrap().unwrap();
     }
 
-    let taken = begun.elapsed();
+    let elapsed = start.elapsed();
     // A waiter that missed a release would only retry after 2 s.
-    assert!((MIN_HOLD * 5..most).contains(&taken), "{taken:?} for six pairs");
+    assert!((MIN_HOLD * 5..max_duration).contains(&elapsed), "{elapsed:?} for six pairs");
 }
 
 /// The kinds of lock that have one holder at a time.
 #[derive(Clone, Copy, Debug)]
-enum Alone {
+enum Kind {
     Mutex,
     Writer,
     SemaphoreOfOne,
@@ -206,45 +206,45 @@ enum Alone {
     Leader,
 }
 
-impl Alone {
+impl Kind {
     /// An order in which each kind is next to different kinds.
-    const ALL: [Alone; 7] = [
-        Alone::Mutex,
-        Alone::Writer,
-        Alone::Leader,
-        Alone::SetOfOne,
-        Alone::Writer,
-        Alone::SemaphoreOfOne,
-        Alone::Mutex,
+    const ALL: [Kind; 7] = [
+        Kind::Mutex,
+        Kind::Writer,
+        Kind::Leader,
+        Kind::SetOfOne,
+        Kind::Writer,
+        Kind::SemaphoreOfOne,
+        Kind::Mutex,
     ];
 
     async fn acquire(self, client: &Client) -> Guard {
-        let (name, terms) = ("alone", |lock: Lock| lock.ttl(TTL));
+        let (name, configure) = ("alone", |lock: Lock| lock.ttl(TTL));
         let lock = match self {
-            Alone::Mutex => client.mutex(name).unwrap(),
-            Alone::Writer => client.rw_lock(name).unwrap().write(),
-            Alone::SemaphoreOfOne => client.semaphore(name, 1).unwrap(),
-            Alone::SetOfOne => {
-                let set = client.lock_all([name]).unwrap().with(terms);
+            Kind::Mutex => client.mutex(name).unwrap(),
+            Kind::Writer => client.rw_lock(name).unwrap().write(),
+            Kind::SemaphoreOfOne => client.semaphore(name, 1).unwrap(),
+            Kind::SetOfOne => {
+                let set = client.lock_all([name]).unwrap().with(configure);
                 return set.acquire().await.unwrap().guards()[0].clone();
             }
-            Alone::Leader => {
-                return client.election(name).unwrap().with(terms).campaign().await.unwrap();
+            Kind::Leader => {
+                return client.election(name).unwrap().with(configure).campaign().await.unwrap();
             }
         };
-        terms(lock).acquire().await.unwrap()
+        configure(lock).acquire().await.unwrap()
     }
 }
 
 /// Each kind waits for the previous one, which the other client holds.
-async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
+async fn check_mutual_exclusion(clients: [&Client; 2], kinds: &[Kind]) {
     let is_held = Arc::new(AtomicBool::new(true));
-    let mut holder = ways[0].acquire(clients[0]).await;
-    for (turn, way) in ways.iter().copied().enumerate().skip(1) {
+    let mut holder = kinds[0].acquire(clients[0]).await;
+    for (turn, kind) in kinds.iter().copied().enumerate().skip(1) {
         let (client, held) = (clients[turn % 2].clone(), Arc::clone(&is_held));
         let waiting = tokio::spawn(async move {
-            let guard = way.acquire(&client).await;
-            assert!(!held.swap(true, Ordering::SeqCst), "{way:?} overlaps another holder");
+            let guard = kind.acquire(&client).await;
+            assert!(!held.swap(true, Ordering::SeqCst), "{kind:?} overlaps another holder");
             guard
         });
         sleep(Duration::from_millis(50)).await;
@@ -253,7 +253,7 @@ async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
         let token = holder.token();
         holder.release().await.unwrap();
 
-        holder = timeout(SOON, waiting).await.unwrap().unwrap();
+        holder = timeout(MAX_WAIT, waiting).await.unwrap().unwrap();
         assert!(holder.token() > token);
     }
     holder.release().await.unwrap();
@@ -262,17 +262,17 @@ async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_reader_has_its_turn_among_mutexes_that_never_cease_on_redis() {
+fn reader_is_not_starved_by_mutexes_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
         for writers in [1, 3] {
-            let (name, is_over) = (format!("l{writers}"), Arc::new(AtomicBool::new(false)));
+            let (name, stop) = (format!("l{writers}"), Arc::new(AtomicBool::new(false)));
             let mut tasks = Vec::new();
             for _ in 0..writers {
                 let client = Client::connect(&server.url()).await.unwrap();
-                let (lock, is_over) = (client.mutex(&name).unwrap().ttl(TTL), Arc::clone(&is_over));
+                let (lock, stop) = (client.mutex(&name).unwrap().ttl(TTL), Arc::clone(&stop));
                 tasks.push(tokio::spawn(async move {
-                    while !is_over.load(Ordering::SeqCst) {
+                    while !stop.load(Ordering::SeqCst) {
                         let guard = lock.acquire().await.unwrap();
                         sleep(Duration::from_millis(5)).await;
                         guard.release().await.unwrap();
@@ -282,11 +282,11 @@ fn a_reader_has_its_turn_among_mutexes_that_never_cease_on_redis() {
             let read = Client::connect(&server.url()).await.unwrap().rw_lock(&name).unwrap().read();
 
             for _ in 0..5 {
-                let reader = timeout(SOON, read.acquire()).await.expect("it starves").unwrap();
+                let reader = timeout(MAX_WAIT, read.acquire()).await.expect("it starves").unwrap();
                 reader.release().await.unwrap();
             }
 
-            is_over.store(true, Ordering::SeqCst);
+            stop.store(true, Ordering::SeqCst);
             for task in tasks {
                 task.await.unwrap();
             }
@@ -297,31 +297,31 @@ fn a_reader_has_its_turn_among_mutexes_that_never_cease_on_redis() {
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_new_leader_is_seen_soon_on_redis() {
+fn follower_sees_new_leader_quickly_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
         let leader = Client::connect(&server.url()).await.unwrap().election("e").unwrap();
         let follower = Client::connect(&server.url()).await.unwrap();
         let mut leaders = follower.election("e").unwrap().changes();
-        let mut spans = Vec::new();
+        let mut latencies = Vec::new();
         for _ in 0..20 {
             while leaders.next().await.unwrap().is_some() {}
             let term = leader.campaign().await.unwrap();
-            let begun = Instant::now();
+            let start = Instant::now();
             while leaders.next().await.unwrap().is_none() {}
-            spans.push(begun.elapsed());
+            latencies.push(start.elapsed());
             term.release().await.unwrap();
         }
-        spans.sort_unstable();
-        println!("a new leader was seen after {:?}, at most {:?}", spans[10], spans[19]);
-        assert!(spans[10] < Duration::from_secs(1), "the median of {spans:?}");
+        latencies.sort_unstable();
+        println!("a new leader was seen after {:?}, at most {:?}", latencies[10], latencies[19]);
+        assert!(latencies[10] < Duration::from_secs(1), "the median of {latencies:?}");
     });
 }
 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn followers_learn_the_token_of_a_leader_that_had_waited_on_redis() {
+fn follower_sees_token_of_leader_that_waited_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
         let election =
@@ -333,14 +333,14 @@ fn followers_learn_the_token_of_a_leader_that_had_waited_on_redis() {
         let waiting = tokio::spawn(async move { two.campaign().await.unwrap() });
         sleep(Duration::from_millis(100)).await;
         first.release().await.unwrap();
-        let term = timeout(SOON, waiting).await.unwrap().unwrap();
+        let term = timeout(MAX_WAIT, waiting).await.unwrap().unwrap();
 
-        let learned = async {
+        let token_seen = async {
             while leaders.next().await.unwrap().and_then(|leader| leader.token)
                 != Some(term.token())
             {}
         };
-        timeout(SOON, learned).await.expect("no change reported the token");
+        timeout(MAX_WAIT, token_seen).await.expect("no change reported the token");
     });
 }
 
@@ -348,21 +348,21 @@ fn followers_learn_the_token_of_a_leader_that_had_waited_on_redis() {
 const CYCLES: usize = 2_500;
 
 /// Two clients use one lock as readers and as a mutex, and another as a semaphore.
-fn thousands_of_cycles(url: &str) {
+fn run_cycles(url: &str) {
     runtime().block_on(async {
         let clients = [Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap()];
         let read_write = clients.iter().flat_map(|client| {
             let read = client.rw_lock("l").unwrap().read();
             [(read.clone(), 1), (read.clone(), 1), (read, 1), (client.mutex("l").unwrap(), WRITER)]
         });
-        cycle(read_write.collect(), WRITER).await;
+        cycle_locks(read_write.collect(), WRITER).await;
         let permits = clients.iter().map(|client| (client.semaphore("s", 3).unwrap(), 1));
-        cycle(permits.flat_map(|lock| [lock.clone(), lock.clone(), lock]).collect(), 3).await;
+        cycle_locks(permits.flat_map(|lock| [lock.clone(), lock.clone(), lock]).collect(), 3).await;
     });
 }
 
 /// Contends for the locks, each with its weight, and checks that at most `max_permits` are held.
-async fn cycle(locks: Vec<(Lock, i64)>, most: i64) {
+async fn cycle_locks(locks: Vec<(Lock, i64)>, max_permits: i64) {
     let (held, turns) = (Arc::new(AtomicI64::new(0)), CYCLES.div_ceil(locks.len()));
     let tasks = locks.into_iter().map(|(lock, permits)| {
         let held = Arc::clone(&held);
@@ -370,7 +370,7 @@ async fn cycle(locks: Vec<(Lock, i64)>, most: i64) {
             for _ in 0..turns {
                 let guard = lock.acquire().await.unwrap();
                 let sum = held.fetch_add(permits, Ordering::SeqCst) + permits;
-                assert!(sum <= most, "{sum} permits are held, of {most}");
+                assert!(sum <= max_permits, "{sum} permits are held, of {max_permits}");
                 tokio::task::yield_now().await;
                 held.fetch_sub(permits, Ordering::SeqCst);
                 guard.release().await.unwrap();
@@ -383,47 +383,47 @@ async fn cycle(locks: Vec<(Lock, i64)>, most: i64) {
 }
 
 #[test]
-fn never_too_many_hold_in_thousands_of_cycles_in_memory() {
-    thousands_of_cycles("memory:thousands-of-cycles");
+fn permits_are_never_exceeded_in_memory() {
+    run_cycles("memory:thousands-of-cycles");
 }
 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn never_too_many_hold_in_thousands_of_cycles_on_redis() {
-    thousands_of_cycles(&crate::support::redis::RedisServer::start().url());
+fn permits_are_never_exceeded_on_redis() {
+    run_cycles(&crate::support::redis::RedisServer::start().url());
 }
 
 /// The job of a child process, and the URL.
-const JOB: &str = "LEASEHOLD_TEST_KINDS";
+const JOB_VAR: &str = "LEASEHOLD_TEST_KINDS";
 
 /// How long the processes contend. `cargo xtask test --long` sets a longer time.
-fn contention() -> Duration {
+fn test_duration() -> Duration {
     let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(5))
 }
 
 /// Permits that were held: between the return of the acquire and a successful check.
 #[derive(Clone, Debug)]
-struct Held {
+struct Hold {
     claim: ClaimId,
     token: u64,
-    from: u64,
-    to: u64,
+    start: u64,
+    end: u64,
     permits: i64,
 }
 
-impl Held {
+impl Hold {
     /// Returns `None` for a line that a killed process left incomplete.
-    fn read(line: &str) -> Option<Held> {
+    fn parse(line: &str) -> Option<Hold> {
         // The test harness writes to the same stream, sometimes on the same line.
         let fields: Vec<&str> = line.split("held ").nth(1)?.split(' ').collect();
-        let [claim, token, from, to, permits, "."] = fields[..] else { return None };
-        Some(Held {
+        let [claim, token, start, end, permits, "."] = fields[..] else { return None };
+        Some(Hold {
             claim: claim.parse().ok()?,
             token: token.parse().ok()?,
-            from: from.parse().ok()?,
-            to: to.parse().ok()?,
+            start: start.parse().ok()?,
+            end: end.parse().ok()?,
             permits: permits.parse().ok()?,
         })
     }
@@ -432,7 +432,7 @@ impl Held {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn worker() {
-    let Ok(job) = env::var(JOB) else { return };
+    let Ok(job) = env::var(JOB_VAR) else { return };
     let (job, url) = job.split_once(' ').unwrap();
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
@@ -448,8 +448,8 @@ fn worker() {
             }
             _ => return hold_until_killed(&client).await,
         };
-        let end = clock::now() + contention().as_nanos() as u64;
-        let tasks = locks.into_iter().map(|lock| tokio::spawn(contend(lock, end)));
+        let deadline = clock::now() + test_duration().as_nanos() as u64;
+        let tasks = locks.into_iter().map(|lock| tokio::spawn(contend(lock, deadline)));
         for task in tasks.collect::<Vec<_>>() {
             task.await.unwrap();
         }
@@ -460,23 +460,23 @@ fn worker() {
 /// The weight of a writer: more than all readers together, which weigh 1 each.
 const WRITER: i64 = 1000;
 
-async fn contend((lock, permits): (Lock, i64), end: u64) {
-    while clock::now() < end {
+async fn contend((lock, permits): (Lock, i64), deadline: u64) {
+    while clock::now() < deadline {
         let guard = lock.acquire().await.unwrap();
-        let from = clock::now();
+        let start = clock::now();
         sleep(Duration::from_millis(1)).await;
         // In this order, the hold lasted until `end`, even if the process is paused in between.
-        let to = clock::now();
+        let end = clock::now();
         if guard.check(Duration::ZERO).is_ok() {
             let (claim, token) = (guard.claim(), guard.token());
-            say(&format!("held {claim} {token} {from} {to} {permits} ."));
+            print_line(&format!("held {claim} {token} {start} {end} {permits} ."));
         }
         // After a loss there is nothing to release.
         let _ = guard.release().await;
     }
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}").unwrap();
     out.flush().unwrap();
@@ -488,75 +488,75 @@ async fn hold_until_killed(client: &Client) {
     for _ in 0..10 {
         guards.push(lock.acquire().await.unwrap());
     }
-    say("\nholds");
+    print_line("\nholds");
     std::future::pending::<()>().await;
 }
 
-fn spawn(job: &str, url: &str) -> Child {
+fn spawn_worker(job: &str, url: &str) -> Child {
     Command::new(env::current_exe().unwrap())
         .args(child::arguments(module_path!(), "worker"))
         .args(["--nocapture", "--test-threads=1"])
-        .env(JOB, format!("{job} {url}"))
+        .env(JOB_VAR, format!("{job} {url}"))
         .stdout(Stdio::piped())
         .spawn()
         .unwrap()
 }
 
 /// Reads the output of a process to its end, on a thread of its own.
-fn collect(worker: &mut Child) -> std::thread::JoinHandle<Vec<Held>> {
+fn collect_holds(worker: &mut Child) -> std::thread::JoinHandle<Vec<Hold>> {
     let mut output = worker.stdout.take().unwrap();
     std::thread::spawn(move || {
         let mut text = Vec::new();
         output.read_to_end(&mut text).unwrap();
-        String::from_utf8_lossy(&text).lines().filter_map(Held::read).collect()
+        String::from_utf8_lossy(&text).lines().filter_map(Hold::parse).collect()
     })
 }
 
 /// Checks that no more than `max_permits` were held at any time.
-fn check_permits(holds: &[Held], most: i64) {
-    let ends = holds.iter().map(|held| (held.to, -held.permits));
+fn check_permits(holds: &[Hold], max_permits: i64) {
+    let ends = holds.iter().map(|held| (held.end, -held.permits));
     let mut changes: Vec<_> =
-        holds.iter().map(|held| (held.from, held.permits)).chain(ends).collect();
+        holds.iter().map(|held| (held.start, held.permits)).chain(ends).collect();
     changes.sort_unstable();
     let mut sum = 0;
-    for (at, change) in changes {
+    for (time, change) in changes {
         sum += change;
-        assert!(sum <= most, "{sum} permits were held at {at}");
+        assert!(sum <= max_permits, "{sum} permits were held at {time}");
     }
 }
 
 /// 64 readers and 4 writers in 4 processes: a writer excludes all others, and claims are granted in
 /// queue order, so neither side starves.
-fn read_and_write(url: &str) {
-    let mut workers: Vec<Child> = (0..4).map(|_| spawn("read-write", url)).collect();
-    let outputs: Vec<_> = workers.iter_mut().map(collect).collect();
+fn check_rw_fairness(url: &str) {
+    let mut workers: Vec<Child> = (0..4).map(|_| spawn_worker("read-write", url)).collect();
+    let outputs: Vec<_> = workers.iter_mut().map(collect_holds).collect();
     let queues = runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
-        let (begun, mut queues) = (Instant::now(), Vec::new());
-        while begun.elapsed() < contention() {
-            let seen = client.inspect("l").await.unwrap();
-            let claims = seen.holders.into_iter().chain(seen.waiters);
+        let (start, mut queues) = (Instant::now(), Vec::new());
+        while start.elapsed() < test_duration() {
+            let inspection = client.inspect("l").await.unwrap();
+            let claims = inspection.holders.into_iter().chain(inspection.waiters);
             queues.push(claims.filter_map(|info| info.claim).collect::<Vec<_>>());
             sleep(Duration::from_millis(20)).await;
         }
         queues
     });
-    let holds: Vec<Held> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
+    let holds: Vec<Hold> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
     assert!(workers.iter_mut().all(|worker| worker.wait().unwrap().success()));
 
     let writes = holds.iter().filter(|held| held.permits == WRITER).count();
     println!("{} reads, {writes} writes", holds.len() - writes);
     assert!(writes >= 4 && holds.len() >= 68, "each task had its turn");
     check_permits(&holds, WRITER);
-    let served: HashMap<ClaimId, &Held> = holds.iter().map(|held| (held.claim, held)).collect();
+    let by_claim: HashMap<ClaimId, &Hold> = holds.iter().map(|held| (held.claim, held)).collect();
     // On a busy machine, a claim whose heartbeat is late is skipped until its next one.
     let (mut overtaken, mut pairs) = (0, 0);
     for queue in queues {
-        let queue: Vec<&Held> =
-            queue.iter().filter_map(|claim| served.get(claim).copied()).collect();
-        for (at, writer) in queue.iter().enumerate().filter(|(_, held)| held.permits == WRITER) {
-            pairs += queue.len() - at - 1;
-            overtaken += queue[at..].iter().filter(|later| later.token < writer.token).count();
+        let queue: Vec<&Hold> =
+            queue.iter().filter_map(|claim| by_claim.get(claim).copied()).collect();
+        for (pos, writer) in queue.iter().enumerate().filter(|(_, held)| held.permits == WRITER) {
+            pairs += queue.len() - pos - 1;
+            overtaken += queue[pos..].iter().filter(|later| later.token < writer.token).count();
         }
     }
     assert!(pairs > 0 && overtaken * 5 < pairs, "{overtaken} of {pairs} overtook a writer");
@@ -565,16 +565,16 @@ fn read_and_write(url: &str) {
 /// Eight processes share three permits while some of them are killed or paused for longer than a
 /// lease. Afterwards, all permits must be available.
 fn share_permits_under_faults(url: &str) {
-    let (begun, mut outputs) = (Instant::now(), Vec::new());
-    let mut start = || {
-        let mut worker = spawn("permits", url);
-        outputs.push(collect(&mut worker));
+    let (start, mut outputs) = (Instant::now(), Vec::new());
+    let mut start_worker = || {
+        let mut worker = spawn_worker("permits", url);
+        outputs.push(collect_holds(&mut worker));
         worker
     };
-    let mut workers: Vec<Child> = (0..8).map(|_| start()).collect();
+    let mut workers: Vec<Child> = (0..8).map(|_| start_worker()).collect();
     for turn in 0.. {
         std::thread::sleep(Duration::from_millis(300));
-        if begun.elapsed() >= contention() {
+        if start.elapsed() >= test_duration() {
             break;
         }
         let worker = &mut workers[turn % 8];
@@ -585,17 +585,17 @@ fn share_permits_under_faults(url: &str) {
         } else {
             worker.kill().unwrap();
             worker.wait().unwrap();
-            *worker = start();
+            *worker = start_worker();
         }
     }
     for mut worker in workers {
         worker.wait().unwrap();
     }
-    let holds: Vec<Held> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
+    let holds: Vec<Hold> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
     println!("{} grants under faults", holds.len());
     assert!(holds.len() > 100);
     check_permits(&holds, 3);
-    all_permits_are_there(url, 3);
+    acquire_all_permits(url, 3);
 }
 
 fn signal(worker: &Child, signal: rustix::process::Signal) {
@@ -603,50 +603,50 @@ fn signal(worker: &Child, signal: rustix::process::Signal) {
     let _ = rustix::process::kill_process(rustix::process::Pid::from_child(worker), signal);
 }
 
-fn all_permits_are_there(url: &str, count: u32) {
+fn acquire_all_permits(url: &str, count: u32) {
     runtime().block_on(async {
         let lock = Client::connect(url).await.unwrap().semaphore("s", count).unwrap();
-        let all = timeout(SOON, lock.acquire_many(count)).await;
-        all.expect("permits were lost").unwrap().release().await.unwrap();
+        let acquired = timeout(MAX_WAIT, lock.acquire_many(count)).await;
+        acquired.expect("permits were lost").unwrap().release().await.unwrap();
     });
 }
 
 /// Kills processes that each hold ten permits.
 fn kill_holders(url: &str) {
     for _ in 0..leasehold_testkit::rounds::run_count() {
-        let mut holder = spawn("hold", url);
+        let mut holder = spawn_worker("hold", url);
         let lines = BufReader::new(holder.stdout.take().unwrap()).lines();
         assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "the child exited early");
         holder.kill().unwrap();
         holder.wait().unwrap();
     }
-    all_permits_are_there(url, 40);
+    acquire_all_permits(url, 40);
 }
 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_and_writers_take_turns_on_redis() {
-    read_and_write(&crate::support::redis::RedisServer::start().url());
+    check_rw_fairness(&crate::support::redis::RedisServer::start().url());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_and_writers_take_turns_on_postgres() {
-    read_and_write(&crate::support::postgres::PostgresServer::start().url());
+    check_rw_fairness(&crate::support::postgres::PostgresServer::start().url());
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
 fn readers_and_writers_take_turns_on_sqlite() {
-    read_and_write(&crate::support::sqlite::open().url());
+    check_rw_fairness(&crate::support::sqlite::open().url());
 }
 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn never_more_hold_than_there_are_permits_while_processes_fail_on_redis() {
+fn permits_are_never_exceeded_while_processes_fail_on_redis() {
     share_permits_under_faults(&crate::support::redis::RedisServer::start().url());
 }
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::{fs, thread};
 
 /// Creates two CAs, a server certificate for `api.internal` only, and a v1 client certificate.
-const CERTIFICATES: &str = "
+const CERT_SCRIPT: &str = "
     key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
     sign='openssl x509 -req -days 2 -CA ca.crt -CAkey ca.key -CAcreateserial'
     openssl req -x509 $key -days 2 -subj /CN=ca -keyout ca.key -out ca.crt
@@ -22,24 +22,24 @@ const CERTIFICATES: &str = "
 
 const TRUSTED: &str = "certificate-authority: ca.crt, tls-server-name: api.internal";
 
-struct Scene {
+struct Fixture {
     folder: TempFolder,
     server: KubeServer,
 }
 
-impl Scene {
-    fn start() -> Scene {
+impl Fixture {
+    fn start() -> Fixture {
         let folder = TempFolder::new();
         let mut shell = Command::new("sh");
-        let made = shell.args(["-ec", CERTIFICATES]).current_dir(&*folder).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
+        let output = shell.args(["-ec", CERT_SCRIPT]).current_dir(&*folder).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
         let option = |name: &str, file: &str| format!("--{name}={}", folder.join(file).display());
         let server = KubeServer::start_with(vec![
             option("client-ca-file", "ca.crt"),
             option("tls-cert-file", "server.crt"),
             option("tls-private-key-file", "server.key"),
         ]);
-        Scene { folder, server }
+        Fixture { folder, server }
     }
 
     /// Returns a URL with two kubeconfig files, of which the first has an empty current context.
@@ -56,22 +56,22 @@ impl Scene {
 
     /// Returns a user whose plugin runs `script`, and then prints `status`.
     fn plugin(&self, name: &str, script: &str, status: serde_json::Value) -> String {
-        let (file, printed) = (self.folder.join(name), serde_json::json!({ "status": status }));
-        fs::write(&file, format!("{script}\ncat <<'END'\n{printed}\nEND\n")).unwrap();
+        let (file, credential) = (self.folder.join(name), serde_json::json!({ "status": status }));
+        fs::write(&file, format!("{script}\ncat <<'END'\n{credential}\nEND\n")).unwrap();
         format!("exec: {{command: sh, args: [{}], provideClusterInfo: true}}", file.display())
     }
 }
 
 /// Starts a proxy that tunnels every `CONNECT` to `port`, and reports each request.
-fn proxy_to(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
+fn start_proxy(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (own, (report, requests)) =
+    let (proxy_port, (requests_tx, requests)) =
         (listener.local_addr().unwrap().port(), std::sync::mpsc::channel());
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-            let _ = report.send(head.join("\n"));
+            let _ = requests_tx.send(head.join("\n"));
             let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
             let _ = client.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
             let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
@@ -79,31 +79,31 @@ fn proxy_to(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
             thread::spawn(move || io::copy(&mut client, &mut server));
         }
     });
-    (own, requests)
+    (proxy_port, requests)
 }
 
 #[tokio::test]
-async fn a_kubeconfig_works_as_for_kubectl_or_fails_at_once_with_the_remedy() {
-    let scene = Scene::start();
-    let text = |file: &str| fs::read_to_string(scene.folder.join(file)).unwrap();
-    let own = serde_json::json!({ "clientCertificateData": text("me.crt"), "clientKeyData": text("me.key") });
+async fn kubeconfig_works_like_kubectl_or_fails_with_remedy() {
+    let fixture = Fixture::start();
+    let read = |file: &str| fs::read_to_string(fixture.folder.join(file)).unwrap();
+    let client_cert = serde_json::json!({ "clientCertificateData": read("me.crt"), "clientKeyData": read("me.key") });
     let needs_info = "echo \"$KUBERNETES_EXEC_INFO\" | grep -q 'server\":\"https' || exit 127";
-    let (proxy, connects) = proxy_to(scene.server.port());
-    let by_proxy = format!("{TRUSTED}, proxy-url: 'http://127.0.0.1:{proxy}'");
+    let (proxy, connects) = start_proxy(fixture.server.port());
+    let via_proxy = format!("{TRUSTED}, proxy-url: 'http://127.0.0.1:{proxy}'");
 
     for (cluster, user, warnings) in [
         (TRUSTED, "client-certificate: me.crt, client-key: me.key, token: ''", 0),
-        (TRUSTED, &scene.plugin("certificate", "", own), 0),
-        (TRUSTED, &scene.plugin("info", needs_info, serde_json::json!({ "token": "admin" })), 0),
+        (TRUSTED, &fixture.plugin("certificate", "", client_cert), 0),
+        (TRUSTED, &fixture.plugin("info", needs_info, serde_json::json!({ "token": "admin" })), 0),
         (
             TRUSTED,
             "token: admin, as: someone, as-groups: ['system:masters'], as-user-extra: {a/b: [c]}",
             0,
         ),
-        (&by_proxy, "token: admin", 0),
+        (&via_proxy, "token: admin", 0),
         ("insecure-skip-tls-verify: true", "token: admin", 1),
     ] {
-        let client = Client::connect(&scene.url(cluster, user)).await;
+        let client = Client::connect(&fixture.url(cluster, user)).await;
         let client = client.unwrap_or_else(|error| panic!("{cluster}; {user}: {error:?}"));
         acquire(&client, "a").await.release().await.unwrap();
         assert_eq!(client.warnings().len(), warnings, "{cluster}");
@@ -111,7 +111,7 @@ async fn a_kubeconfig_works_as_for_kubectl_or_fails_at_once_with_the_remedy() {
     assert!(connects.try_recv().unwrap().starts_with("CONNECT 127.0.0.1:"));
 
     let untrusted = "certificate-authority: other.crt, tls-server-name: api.internal";
-    for (cluster, user, kind, words) in [
+    for (cluster, user, kind, expected) in [
         (TRUSTED, "token: admin, as: nobody", ErrorKind::Permission, "may not do that"),
         (untrusted, "token: admin", ErrorKind::Config, "set certificate-authority"),
         ("certificate-authority: ca.crt", "token: admin", ErrorKind::Config, "set tls-server-name"),
@@ -124,16 +124,16 @@ async fn a_kubeconfig_works_as_for_kubectl_or_fails_at_once_with_the_remedy() {
         (TRUSTED, "exec: {command: 'true'}", ErrorKind::Config, "printed no ExecCredential"),
         (TRUSTED, "tokenFile: missing", ErrorKind::Config, "missing cannot be read"),
     ] {
-        let (found, message) = open_error(&scene.url(cluster, user)).await;
-        assert!(found == kind && message.contains(words), "{cluster}; {user}: {message}");
+        let (actual_kind, message) = open_error(&fixture.url(cluster, user)).await;
+        assert!(actual_kind == kind && message.contains(expected), "{cluster}; {user}: {message}");
     }
-    let bucket = scene.folder.join("aws");
-    fs::write(&bucket, "[default]\naws_access_key_id=k\naws_secret_access_key=s").unwrap();
+    let aws_file = fixture.folder.join("aws");
+    fs::write(&aws_file, "[default]\naws_access_key_id=k\naws_secret_access_key=s").unwrap();
     if cfg!(feature = "objects") {
-        let (port, bucket, ca) =
-            (scene.server.port(), bucket.display(), scene.folder.join("other.crt"));
+        let (port, aws_file, ca) =
+            (fixture.server.port(), aws_file.display(), fixture.folder.join("other.crt"));
         let url =
-            format!("s3://b?endpoint=127.0.0.1:{port}&credentials={bucket}&ca={}", ca.display());
+            format!("s3://b?endpoint=127.0.0.1:{port}&credentials={aws_file}&ca={}", ca.display());
         let (kind, message) = open_error(&url).await;
         assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
     }

@@ -2,19 +2,16 @@
 #![cfg(unix)]
 #![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
 
-#[cfg(feature = "_servers")]
-mod amnesia;
+mod broken_engines;
+mod client_api;
 #[cfg(feature = "_servers")]
 mod cluster;
-mod cohort;
 mod conformance;
-mod conformance_catches;
 mod connect;
 #[cfg(feature = "_servers")]
 mod credentials;
 #[cfg(feature = "_servers")]
 mod cross_process;
-mod deaths;
 #[cfg(feature = "_servers")]
 mod durable;
 #[cfg(feature = "_servers")]
@@ -26,15 +23,14 @@ mod fallback;
 mod faults;
 mod fence;
 #[cfg(feature = "_servers")]
-mod figures;
-#[cfg(feature = "_servers")]
 mod group_commit;
+mod killed_clients;
 mod kinds;
 #[cfg(feature = "_servers")]
 mod kubernetes;
 #[cfg(feature = "_servers")]
 mod kubernetes_config;
-mod library;
+mod local_queue;
 #[cfg(feature = "_servers")]
 mod many_locks;
 #[cfg(feature = "_servers")]
@@ -42,6 +38,8 @@ mod mysql;
 #[cfg(feature = "_servers")]
 mod network;
 mod objects;
+#[cfg(feature = "_servers")]
+mod performance;
 mod permits;
 #[cfg(feature = "_servers")]
 mod postgres;
@@ -49,6 +47,8 @@ mod postgres;
 mod records;
 #[cfg(feature = "_servers")]
 mod redis;
+#[cfg(feature = "_servers")]
+mod redis_data_loss;
 #[cfg(feature = "_servers")]
 mod redis_faults;
 #[cfg(feature = "_servers")]

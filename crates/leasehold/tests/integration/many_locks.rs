@@ -7,11 +7,11 @@ use std::slice::from_ref;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-const DURATION: Duration = Duration::from_secs(120);
+const TEST_DURATION: Duration = Duration::from_secs(120);
 
 /// Holds `count` locks while other tasks acquire and release. For a minute, a transaction blocks the
 /// row of one more lock.
-async fn keeps_its_locks(database: &Database, url: &str, count: usize) {
+async fn assert_keeps_locks(database: &Database, url: &str, count: usize) {
     let client = Client::connect(url).await.unwrap();
     let mut acquiring = JoinSet::new();
     for number in 0..count {
@@ -23,23 +23,23 @@ async fn keeps_its_locks(database: &Database, url: &str, count: usize) {
     let _after_gap = client.mutex("gap:end").unwrap().acquire().await.unwrap();
     let (start, mut tasks) = (Instant::now(), JoinSet::new());
     for task in 0..16 {
-        tasks.spawn(cycle_until(client.clone(), task, start + DURATION));
+        tasks.spawn(cycle_until(client.clone(), task, start + TEST_DURATION));
     }
 
-    tokio::time::sleep(DURATION / 4).await;
+    tokio::time::sleep(TEST_DURATION / 4).await;
     let blocked = client.mutex("blocked").unwrap().acquire().await.unwrap();
     let transaction = database.lock_rows(from_ref(&blocked)).await;
-    tokio::time::sleep(DURATION / 2).await;
+    tokio::time::sleep(TEST_DURATION / 2).await;
     assert_eq!(blocked.state(), GuardState::Lost);
     drop(transaction);
-    let figures = tasks.join_all().await;
+    let results = tasks.join_all().await;
 
-    let cycles: u32 = figures.iter().map(|(cycles, _)| cycles).sum();
-    let slowest = figures.iter().map(|(_, slowest)| slowest).max().unwrap();
+    let cycles: u32 = results.iter().map(|(cycles, _)| cycles).sum();
+    let slowest = results.iter().map(|(_, slowest)| slowest).max().unwrap();
     println!("{count} locks held during {cycles} cycles; the slowest took {slowest:.2?}");
     let is_lost = |guard: &&Guard| guard.state() == GuardState::Lost;
     assert_eq!(guards.iter().filter(is_lost).count(), 0);
-    assert!(*slowest < DURATION / 8, "a cycle waited {slowest:?} for the transaction");
+    assert!(*slowest < TEST_DURATION / 8, "a cycle waited {slowest:?} for the transaction");
     client.mutex("blocked").unwrap().acquire().await.unwrap().release().await.unwrap();
 }
 
@@ -55,10 +55,10 @@ async fn cycle_until(client: Client, task: u32, end: Instant) -> (u32, Duration)
     (cycles, slowest)
 }
 
-async fn keeps_its_locks_far_away(database: &Database) {
+async fn assert_keeps_locks_with_latency(database: &Database) {
     let (proxy, url) = database.proxy();
     proxy.set_delay(Duration::from_millis(50));
-    keeps_its_locks(database, &url, 1000).await;
+    assert_keeps_locks(database, &url, 1000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,7 +66,7 @@ async fn keeps_its_locks_far_away(database: &Database) {
 async fn postgres_keeps_10000_locks_with_25_ms_commits() {
     let settings = ["fsync=on", "commit_delay=25000", "commit_siblings=0"];
     let database = Database::Postgres(PostgresServer::start_with(&settings));
-    keeps_its_locks(&database, &database.url(), 10_000).await;
+    assert_keeps_locks(&database, &database.url(), 10_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,17 +75,17 @@ async fn mariadb_keeps_10000_locks_with_25_ms_commits() {
     let options =
         ["--log-bin", "--binlog-commit-wait-count=1000", "--binlog-commit-wait-usec=25000"];
     let database = Database::mysql_with(&options);
-    keeps_its_locks(&database, &database.url(), 10_000).await;
+    assert_keeps_locks(&database, &database.url(), 10_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by `cargo xtask test --long`"]
-async fn postgres_keeps_1000_locks_at_a_100_ms_round_trip() {
-    keeps_its_locks_far_away(&Database::postgres()).await;
+async fn postgres_keeps_1000_locks_at_100_ms_round_trip() {
+    assert_keeps_locks_with_latency(&Database::postgres()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by `cargo xtask test --long`"]
-async fn mariadb_keeps_1000_locks_at_a_100_ms_round_trip() {
-    keeps_its_locks_far_away(&Database::mysql()).await;
+async fn mariadb_keeps_1000_locks_at_100_ms_round_trip() {
+    assert_keeps_locks_with_latency(&Database::mysql()).await;
 }

@@ -7,29 +7,29 @@ use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
 use std::time::Duration;
 
-fn start() -> MysqlServer {
+fn start_server() -> MysqlServer {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
     server
 }
 
-fn through(proxy: &Proxy) -> String {
+fn proxy_url(proxy: &Proxy) -> String {
     format!("mysql://root@127.0.0.1:{}/app", proxy.port())
 }
 
 #[tokio::test]
-async fn a_refused_client_is_told_what_to_change() {
-    let server = start();
+async fn connect_errors_name_the_remedy() {
+    let server = start_server();
     let as_user = |user: &str| server.url("app").replace("root@", user);
     server.query("CREATE USER app IDENTIFIED BY 'right'; CREATE USER reader; GRANT SELECT ON app.* TO app, reader");
 
-    let told = async |url: &str| {
+    let connect_error = async |url: &str| {
         let (kind, message) = open_error(url).await;
-        let place = format!("mysql: 127.0.0.1:{} ", server.port());
-        (kind, message.strip_prefix(&place).unwrap_or(&message).to_owned())
+        let prefix = format!("mysql: 127.0.0.1:{} ", server.port());
+        (kind, message.strip_prefix(&prefix).unwrap_or(&message).to_owned())
     };
     assert_eq!(
-        told(&as_user("app:wrong@")).await,
+        connect_error(&as_user("app:wrong@")).await,
         (
             ErrorKind::Permission,
             "refuses this user or password, or accepts them over TLS only (mysql+tls://)"
@@ -37,12 +37,12 @@ async fn a_refused_client_is_told_what_to_change() {
         )
     );
     assert_eq!(
-        told(&server.url("nowhere")).await,
+        connect_error(&server.url("nowhere")).await,
         (ErrorKind::Config, "has no database \"nowhere\": create it, or name another".to_owned())
     );
     // The server does not reveal to an ordinary user whether the database exists.
     assert_eq!(
-        told(&server.url("nowhere").replace("root@", "app:right@")).await,
+        connect_error(&server.url("nowhere").replace("root@", "app:right@")).await,
         (
             ErrorKind::Permission,
             "has no database \"nowhere\" that this user may use: create it, or grant it".to_owned()
@@ -50,7 +50,7 @@ async fn a_refused_client_is_told_what_to_change() {
     );
     server.query("SET GLOBAL read_only = 1");
     assert_eq!(
-        told(&server.url("app")).await,
+        connect_error(&server.url("app")).await,
         (ErrorKind::Unavailable, "accepts no writes (read_only is on): use the primary".to_owned())
     );
     server.query("SET GLOBAL read_only = 0");
@@ -58,8 +58,8 @@ async fn a_refused_client_is_told_what_to_change() {
 
 /// The table is missing, and an ordinary user may not create it.
 #[tokio::test]
-async fn an_administrator_pastes_the_statements_of_the_error() {
-    let server = start();
+async fn statements_in_error_fix_missing_table() {
+    let server = start_server();
     server.query("CREATE USER reader; GRANT SELECT ON app.* TO reader");
     let url = server.url("app").replace("root@", "reader@");
 
@@ -73,7 +73,7 @@ async fn an_administrator_pastes_the_statements_of_the_error() {
 
 /// A statement-based binary log cannot record the lock statements, which use `READ COMMITTED`.
 #[tokio::test]
-async fn a_log_that_refuses_locks_is_named_with_its_setting() {
+async fn statement_binlog_error_names_the_remedy() {
     let server = MysqlServer::start_with(&["--log-bin", "--binlog-format=STATEMENT"]);
     server.query("CREATE DATABASE app");
 
@@ -85,7 +85,7 @@ async fn a_log_that_refuses_locks_is_named_with_its_setting() {
 }
 
 #[tokio::test]
-async fn options_that_would_leave_a_password_unprotected_are_refused() {
+async fn options_that_would_expose_password_are_rejected() {
     for (options, reason) in [("tls=maybe", "tls is on or off"), ("ca=/nowhere", "ca needs TLS")] {
         let (kind, message) =
             open_error(&format!("mysql://u:hunter2@127.0.0.1:1/app?{options}")).await;
@@ -97,39 +97,39 @@ async fn options_that_would_leave_a_password_unprotected_are_refused() {
 }
 
 #[test]
-fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
-    let server = start();
-    let ids = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
+fn killed_connections_keep_exclusion_and_leak_no_lock() {
+    let server = start_server();
+    let ids_sql = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
     scenarios::take_turns(&server.url("app"), || {
         // A connection may have closed already.
-        server.query(ids).iter().for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
+        server.query(ids_sql).iter().for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
     });
 }
 
 #[test]
-fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
-    let server = start();
+fn partitioned_holder_detects_loss_before_next_grant() {
+    let server = start_server();
     let proxy = Proxy::for_port(server.port());
-    scenarios::isolate_holder(&server.url("app"), &through(&proxy), &proxy);
+    scenarios::isolate_holder(&server.url("app"), &proxy_url(&proxy), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
-    let server = start();
+async fn lock_survives_lost_renewal_reply() {
+    let server = start_server();
     let proxy = Proxy::for_port(server.port());
-    scenarios::lose_reply(&server.url("app"), &through(&proxy), &proxy).await;
+    scenarios::lose_reply(&server.url("app"), &proxy_url(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+async fn holder_and_waiter_survive_server_restart() {
     let mut server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=2"]);
     server.query("CREATE DATABASE app");
     scenarios::survive_restart(&server.url("app"), async || server.restart()).await;
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told() {
-    let server = start();
+async fn full_disk_is_reported() {
+    let server = start_server();
     let fill = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1114, MESSAGE_TEXT = 'the table is full'";
     let fill =
         format!("USE app; CREATE TRIGGER fill BEFORE INSERT ON leasehold_lock FOR EACH ROW {fill}");
@@ -142,31 +142,31 @@ async fn a_full_disk_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
-    let server = start();
+async fn late_requests_do_not_affect_other_locks() {
+    let server = start_server();
     let proxy = Proxy::for_port(server.port());
-    scenarios::miss_deadlines(&through(&proxy), &proxy).await;
+    scenarios::miss_deadlines(&proxy_url(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
-    let server = start();
+async fn stalled_commit_leaves_no_lock_behind() {
+    let server = start_server();
     let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url("app")).await.unwrap();
     let stall = "FOR EACH ROW SET @stalled = IF(NEW.body <> '', SLEEP(1), 0)";
     server.query(&format!("USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock {stall}"));
-    let stalls = || {
+    let is_stalled = || {
         server
             .query("SELECT id FROM information_schema.processlist WHERE state = 'User sleep'")
             .len()
             == 1
     };
-    scenarios::stall_commit(&server.url("app"), &through(&proxy), &proxy, stalls).await;
+    scenarios::stall_commit(&server.url("app"), &proxy_url(&proxy), &proxy, is_stalled).await;
 }
 
 #[tokio::test]
-async fn a_record_of_a_newer_version_is_left_alone() {
-    let server = start();
+async fn record_of_newer_version_is_not_modified() {
+    let server = start_server();
     let write =
         |text: &str| drop(server.query(&format!("UPDATE app.leasehold_lock SET body = '{text}'")));
     let read =
@@ -176,8 +176,8 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 
 /// The host name may resolve to another server by then.
 #[tokio::test]
-async fn a_client_leaves_a_server_that_became_a_replica() {
-    let server = start();
+async fn client_disconnects_from_demoted_server() {
+    let server = start_server();
     Client::connect(&server.url("app")).await.unwrap();
     server.query(
         "CREATE USER app; GRANT SELECT, INSERT, UPDATE, DELETE ON app.leasehold_lock TO app",
@@ -200,8 +200,8 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
 
 /// `read_only` does not apply to an administrator, so each write checks it.
 #[tokio::test]
-async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
-    let server = start();
+async fn administrator_loses_lock_on_demoted_server() {
+    let server = start_server();
     let client = Client::connect(&server.url("app")).await.unwrap();
     let guard = acquire(&client, "a").await;
     server.query("SET GLOBAL read_only = 1");
@@ -218,30 +218,31 @@ async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
 /// 1047 comes from a Galera node that has lost its cluster; 1969 (MariaDB) and 3101 (MySQL) come
 /// from server limits. No version knows all such codes.
 #[tokio::test]
-async fn an_error_that_passes_does_not_end_a_wait() {
-    let server = start();
+async fn transient_error_does_not_fail_waiter() {
+    let server = start_server();
     for (code, text) in [(1969, "1969"), (3101, "3101"), (1047, "Galera")] {
-        let odd = format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'odd'");
-        let begin = format!(
-            "USE app; CREATE TRIGGER odd BEFORE INSERT ON leasehold_lock FOR EACH ROW {odd}"
+        let fault =
+            format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'odd'");
+        let create = format!(
+            "USE app; CREATE TRIGGER odd BEFORE INSERT ON leasehold_lock FOR EACH ROW {fault}"
         );
-        let during = (|| drop(server.query(&begin)), || drop(server.query("DROP TRIGGER app.odd")));
-        scenarios::retry_unknown_error(&server.url("app"), text, during).await;
+        let hooks = (|| drop(server.query(&create)), || drop(server.query("DROP TRIGGER app.odd")));
+        scenarios::retry_unknown_error(&server.url("app"), text, hooks).await;
     }
 }
 
 #[tokio::test]
-async fn a_client_with_one_lock_at_a_time_uses_one_connection() {
-    let server = start();
-    let count = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
-    scenarios::use_one_connection(&server.url("app"), || server.query(count).len()).await;
+async fn sequential_locks_use_one_connection() {
+    let server = start_server();
+    let ids_sql = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
+    scenarios::use_one_connection(&server.url("app"), || server.query(ids_sql).len()).await;
 }
 
 #[tokio::test]
-async fn names_that_were_used_once_do_not_stay() {
-    let server = start();
+async fn unused_records_are_swept() {
+    let server = start_server();
     let add = |count| {
-        let rows = |prefix: &str, age: &str| {
+        let insert_rows = |prefix: &str, age: &str| {
             server.query(&format!(
                 "INSERT INTO app.leasehold_lock (name, time_base, body) VALUES {}",
                 (1..=count)
@@ -250,8 +251,8 @@ async fn names_that_were_used_once_do_not_stay() {
                     .join(",")
             ))
         };
-        rows("upload:", "3600000000");
-        rows("in-use:", "0");
+        insert_rows("upload:", "3600000000");
+        insert_rows("in-use:", "0");
     };
     let count =
         || server.query("SELECT name FROM app.leasehold_lock WHERE name LIKE 'upload:%'").len();
@@ -259,17 +260,17 @@ async fn names_that_were_used_once_do_not_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
-    let server = start();
+async fn frozen_server_loses_hold_in_time_and_recovers() {
+    let server = start_server();
     scenarios::freeze(&server.url("app"), |signal| server.signal(signal)).await;
 }
 
 /// One statement per round trip would renew only 2 × 10 s / 0.25 s = 80 locks per TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
-    let server = start();
+async fn client_renews_more_locks_than_round_trips_fit_in_ttl() {
+    let server = start_server();
     let proxy = Proxy::for_port(server.port());
-    let client = Client::connect(&through(&proxy)).await.unwrap();
+    let client = Client::connect(&proxy_url(&proxy)).await.unwrap();
     let names = (0..200).map(|number| format!("o'?;\\ é {number}"));
     let locks = client.lock_all(names).unwrap().with(|lock| lock.ttl(Duration::from_secs(10)));
     let guards = locks.acquire().await.unwrap();
@@ -279,9 +280,9 @@ async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
 
     // Two renewals of each lock.
     let is_renewed = |guard: &Guard| guard.deadline() > last + Duration::from_secs(4);
-    let ended =
+    let is_done =
         async || guards.check(Duration::ZERO).is_err() || guards.guards().iter().all(is_renewed);
-    scenarios::until("the renewals", ended).await;
+    scenarios::until("the renewals", is_done).await;
     guards.check(Duration::ZERO).unwrap();
     proxy.set_delay(Duration::ZERO);
     assert_eq!(client.list().await.unwrap().len(), 200);

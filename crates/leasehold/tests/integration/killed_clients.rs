@@ -10,36 +10,36 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 /// The job of a child process: `hold` or `wait`, the URL and the resource.
-const JOB: &str = "LEASEHOLD_TEST_DEATH";
+const JOB_VAR: &str = "LEASEHOLD_TEST_DEATH";
 const TTL: Duration = Duration::from_secs(1);
-const BEAT: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The documented allowance for scheduling delays, and an extra one for a busy machine.
-const PROMISED: Duration = Duration::from_millis(250);
-const SLACK: Duration = Duration::from_millis(1_500);
+const MARGIN: Duration = Duration::from_millis(250);
+const BUSY_MARGIN: Duration = Duration::from_millis(1_500);
 
 #[test]
 #[ignore = "the entry point of a child process"]
-fn doomed() {
-    let Ok(job) = env::var(JOB) else { return };
-    let [what, url, name] = job.split(' ').collect::<Vec<_>>()[..] else { panic!("{job}") };
+fn child_process() {
+    let Ok(job) = env::var(JOB_VAR) else { return };
+    let [role, url, name] = job.split(' ').collect::<Vec<_>>()[..] else { panic!("{job}") };
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
-        if what == "hold" {
+        if role == "hold" {
             let _guard = client.mutex(name).unwrap().ttl(TTL).acquire().await.unwrap();
-            say("held");
+            print_line("held");
             std::future::pending::<()>().await;
         }
-        let waiting = client.mutex(name).unwrap().ttl(TTL);
-        say("waiting");
-        let _guard = waiting.acquire().await.unwrap();
+        let lock = client.mutex(name).unwrap().ttl(TTL);
+        print_line("waiting");
+        let _guard = lock.acquire().await.unwrap();
         std::future::pending::<()>().await;
     });
 }
 
-fn say(word: &str) {
+fn print_line(line: &str) {
     // The test harness writes to the same stream, so start a new line.
     let mut out = std::io::stdout().lock();
-    writeln!(out, "\n{word}").unwrap();
+    writeln!(out, "\n{line}").unwrap();
     out.flush().unwrap();
 }
 
@@ -47,21 +47,21 @@ fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-struct Doomed(Child);
+struct ChildProcess(Child);
 
-impl Doomed {
+impl ChildProcess {
     /// Starts a process and waits until it reports that its job has begun.
-    fn start(what: &str, url: &str, name: &str) -> Doomed {
+    fn start(role: &str, url: &str, name: &str) -> ChildProcess {
         let mut command = Command::new(env::current_exe().unwrap());
         command
             .args(child::arguments(module_path!(), "child_process"))
             .args(["--nocapture", "--test-threads=1"])
-            .env(JOB, format!("{what} {url} {name}"));
+            .env(JOB_VAR, format!("{role} {url} {name}"));
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let said = lines.map_while(Result::ok).any(|line| line == "held" || line == "waiting");
-        assert!(said, "the child process exited early");
-        Doomed(child)
+        let is_ready = lines.map_while(Result::ok).any(|line| line == "held" || line == "waiting");
+        assert!(is_ready, "the child process exited early");
+        ChildProcess(child)
     }
 
     fn kill(&mut self) {
@@ -70,7 +70,7 @@ impl Doomed {
     }
 }
 
-impl Drop for Doomed {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         // It may be dead already.
         let _ = self.0.kill();
@@ -78,104 +78,104 @@ impl Drop for Doomed {
     }
 }
 
-async fn in_line(client: &Client, name: &str, count: usize) {
+async fn await_waiters(client: &Client, name: &str, count: usize) {
     while client.inspect(name).await.unwrap().waiters.len() < count {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Starts a waiter as a task that returns the time of its grant.
-async fn waiter(
+async fn spawn_waiter(
     client: &Client,
     name: &str,
-    place: usize,
+    position: usize,
 ) -> tokio::task::JoinHandle<(Guard, Instant)> {
     let lock = client.mutex(name).unwrap().ttl(TTL).local_queue(false);
     let waiting = tokio::spawn(async move { (lock.acquire().await.unwrap(), Instant::now()) });
-    in_line(client, name, place).await;
+    await_waiters(client, name, position).await;
     waiting
 }
 
 /// Returns the time from the death of a holder to the next grant.
-fn after_a_holders_death(url: &str, name: &str) -> Duration {
-    let mut holder = Doomed::start("hold", url, name);
+fn recovery_time(url: &str, name: &str) -> Duration {
+    let mut holder = ChildProcess::start("hold", url, name);
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
-        let waiting = waiter(&client, name, 1).await;
+        let waiting = spawn_waiter(&client, name, 1).await;
         holder.kill();
-        let begun = Instant::now();
-        let (guard, at) = waiting.await.unwrap();
+        let start = Instant::now();
+        let (guard, granted_at) = waiting.await.unwrap();
         guard.release().await.unwrap();
         client.shutdown().await;
-        at - begun
+        granted_at - start
     })
 }
 
-fn holders_die(url: &str) {
-    let dying: Vec<_> = (0..7)
+fn check_holder_recovery(url: &str) {
+    let threads: Vec<_> = (0..7)
         .map(|run| {
             let url = url.to_owned();
-            thread::spawn(move || after_a_holders_death(&url, &format!("r{run}")))
+            thread::spawn(move || recovery_time(&url, &format!("r{run}")))
         })
         .collect();
-    let mut spans: Vec<Duration> = dying.into_iter().map(|dying| dying.join().unwrap()).collect();
-    spans.sort_unstable();
-    println!("recovery times: {spans:?}");
-    let limit = TTL + BEAT + PROMISED;
-    assert!(spans[spans.len() / 2] <= limit, "the median of {spans:?}");
-    assert!(spans.iter().all(|span| *span <= limit + SLACK), "{spans:?}");
+    let mut delays: Vec<Duration> = threads.into_iter().map(|it| it.join().unwrap()).collect();
+    delays.sort_unstable();
+    println!("recovery times: {delays:?}");
+    let limit = TTL + HEARTBEAT_INTERVAL + MARGIN;
+    assert!(delays[delays.len() / 2] <= limit, "the median of {delays:?}");
+    assert!(delays.iter().all(|delay| *delay <= limit + BUSY_MARGIN), "{delays:?}");
 }
 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn the_next_is_granted_soon_after_a_holders_death_on_redis() {
+fn waiter_is_granted_soon_after_holder_dies_on_redis() {
     let server = crate::support::redis::RedisServer::start();
-    holders_die(&server.url());
+    check_holder_recovery(&server.url());
 }
 
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn of_a_client_that_was_killed_alone_nothing_stays_on_redis_but_the_counter() {
+fn killed_client_leaves_only_token_counter_on_redis() {
     let server = crate::support::redis::RedisServer::start();
-    let keys = |done: &dyn Fn(&[String]) -> bool| {
-        let patience = Instant::now() + Duration::from_secs(20);
+    let await_keys = |done: &dyn Fn(&[String]) -> bool| {
+        let deadline = Instant::now() + Duration::from_secs(20);
         while !done(&server.keys()) {
-            assert!(Instant::now() < patience, "{:?}", server.keys());
+            assert!(Instant::now() < deadline, "{:?}", server.keys());
             thread::sleep(Duration::from_millis(20));
         }
     };
-    let mut holder = Doomed::start("hold", &server.url(), "a");
-    keys(&|keys| keys.iter().any(|key| key == "leasehold:\u{1}clients"));
+    let mut holder = ChildProcess::start("hold", &server.url(), "a");
+    await_keys(&|keys| keys.iter().any(|key| key == "leasehold:\u{1}clients"));
     holder.kill();
-    keys(&|keys| keys == ["leasehold:\u{1}token"]);
+    await_keys(&|keys| keys == ["leasehold:\u{1}token"]);
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn the_next_is_granted_soon_after_a_holders_death_on_sqlite() {
+fn waiter_is_granted_soon_after_holder_dies_on_sqlite() {
     let database = crate::support::sqlite::open();
-    holders_die(&database.url());
+    check_holder_recovery(&database.url());
 }
 
 /// Kills the first waiter and releases the lock. Checks the next waiter's delay and request count.
-fn a_waiter_dies(url: &str, count: impl Fn() -> u64) {
+fn check_waiter_recovery(url: &str, count_requests: impl Fn() -> u64) {
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
         let held = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
-        let mut dead = Doomed::start("wait", url, "a");
-        in_line(&client, "a", 1).await;
-        let waiting = waiter(&client, "a", 2).await;
-        dead.kill();
-        let (before, begun) = (count(), Instant::now());
+        let mut first_waiter = ChildProcess::start("wait", url, "a");
+        await_waiters(&client, "a", 1).await;
+        let waiting = spawn_waiter(&client, "a", 2).await;
+        first_waiter.kill();
+        let (before, start) = (count_requests(), Instant::now());
         held.release().await.unwrap();
-        let (guard, at) = waiting.await.unwrap();
-        let (made, span) = (count() - before, at - begun);
-        println!("behind a dead waiter: {span:?}, {made} requests");
-        assert!(span <= BEAT * 3 + PROMISED + SLACK, "{span:?}");
+        let (guard, granted_at) = waiting.await.unwrap();
+        let (requests, delay) = (count_requests() - before, granted_at - start);
+        println!("behind a dead waiter: {delay:?}, {requests} requests");
+        assert!(delay <= HEARTBEAT_INTERVAL * 3 + MARGIN + BUSY_MARGIN, "{delay:?}");
         // Heartbeats, registry writes, and requests while the dead waiter expires.
-        assert!(made <= 40, "{made} requests in {span:?}");
+        assert!(requests <= 40, "{requests} requests in {delay:?}");
         guard.release().await.unwrap();
         client.shutdown().await;
     });
@@ -184,9 +184,9 @@ fn a_waiter_dies(url: &str, count: impl Fn() -> u64) {
 #[cfg(feature = "redis")]
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_dead_waiter_at_the_head_costs_three_beats_and_no_hot_loop_on_redis() {
+fn dead_waiter_costs_3_heartbeats_and_few_requests_on_redis() {
     let server = crate::support::redis::RedisServer::start();
-    let count = || {
+    let count_requests = || {
         let stats: String = server.query(&["INFO", "commandstats"]);
         let calls = |name: &str| {
             let line = stats
@@ -196,34 +196,34 @@ fn a_dead_waiter_at_the_head_costs_three_beats_and_no_hot_loop_on_redis() {
         };
         ["incr", "evalsha", "eval"].into_iter().filter_map(calls).sum()
     };
-    a_waiter_dies(&server.url(), count);
+    check_waiter_recovery(&server.url(), count_requests);
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn a_dead_waiter_at_the_head_costs_three_beats_on_sqlite() {
+fn dead_waiter_costs_3_heartbeats_on_sqlite() {
     let database = crate::support::sqlite::open();
-    a_waiter_dies(&database.url(), || 0);
+    check_waiter_recovery(&database.url(), || 0);
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind_on_sqlite() {
+fn cancelled_acquires_leave_nothing_behind_on_sqlite() {
     let database = crate::support::sqlite::open();
     runtime().block_on(async {
         let holder = Client::connect(&database.url()).await.unwrap();
-        let dropper = Client::connect(&database.url()).await.unwrap();
+        let canceller = Client::connect(&database.url()).await.unwrap();
         let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
         for n in 0..100u64 {
-            let lock = dropper.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
-            let wait = Duration::from_micros(n * n * 37 % 3_000);
-            let _ = tokio::time::timeout(wait, async move { lock.acquire().await }).await;
+            let lock = canceller.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
+            let timeout = Duration::from_micros(n * n * 37 % 3_000);
+            let _ = tokio::time::timeout(timeout, async move { lock.acquire().await }).await;
         }
         guard.release().await.unwrap();
-        let begun = Instant::now();
+        let start = Instant::now();
         while !holder.list().await.unwrap().is_empty() {
             assert!(
-                begun.elapsed() < Duration::from_secs(10),
+                start.elapsed() < Duration::from_secs(10),
                 "left behind: {:?}",
                 holder.list().await
             );
@@ -231,7 +231,7 @@ fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind_on_sqlite() {
         }
         assert!(holder.mutex("held").unwrap().try_acquire().await.unwrap().is_some());
         holder.shutdown().await;
-        dropper.shutdown().await;
+        canceller.shutdown().await;
     });
     let rows = |table: &str| {
         let sql = format!("SELECT count(*) FROM {table}");

@@ -4,20 +4,20 @@ use super::*;
 
 /// Runs threads that join the queue briefly, so that the last one often leaves while another joins.
 /// `check` gets the result of each acquire after a few polls, if there is one.
-fn coming_and_going(one: &Client, visit: impl Fn(Option<Result<Guard, leasehold::Error>>) + Sync) {
+fn churn_queue(client: &Client, check: impl Fn(Option<Result<Guard, leasehold::Error>>) + Sync) {
     std::thread::scope(|scope| {
         for thread in 0..4u32 {
-            let (lock, visit) = (lock(one), &visit);
+            let (lock, check) = (lock(client), &check);
             scope.spawn(move || {
                 for round in 0..60_000u32 {
                     let mut acquire = Box::pin(lock.acquire());
-                    let looks = (round * 7 + thread * 3) % 40;
-                    let answer = (0..=looks).find_map(|_| {
+                    let polls = (round * 7 + thread * 3) % 40;
+                    let result = (0..=polls).find_map(|_| {
                         std::hint::spin_loop();
                         (&mut acquire).now_or_never()
                     });
                     drop(acquire);
-                    visit(answer);
+                    check(result);
                 }
             });
         }
@@ -25,70 +25,70 @@ fn coming_and_going(one: &Client, visit: impl Fn(Option<Result<Guard, leasehold:
 }
 
 #[test]
-fn whoever_comes_as_the_last_in_line_leaves_is_not_refused() {
-    play(async {
+fn joining_as_last_waiter_leaves_does_not_fail() {
+    run_test(async {
         let url = "memory:join_as_last_leaves";
-        let (one, other) = (client(url).await, client(url).await);
+        let (one, other) = (connect(url).await, connect(url).await);
         let held = lock(&other).acquire().await.unwrap();
-        let line = one.clone();
-        let visits = tokio::task::spawn_blocking(move || {
-            coming_and_going(&line, |answer| {
-                assert!(answer.is_none(), "the lock is held: {answer:?}")
+        let client = one.clone();
+        let churn = tokio::task::spawn_blocking(move || {
+            churn_queue(&client, |result| {
+                assert!(result.is_none(), "the lock is held: {result:?}")
             });
         });
-        visits.await.unwrap();
-        waiters(&other, 0).await;
+        churn.await.unwrap();
+        await_waiters(&other, 0).await;
         held.release().await.unwrap();
-        nothing_left(&other).await;
+        await_empty(&other).await;
     });
 }
 
 #[test]
-fn a_hold_that_was_told_is_not_withdrawn_with_the_last_in_line() {
-    play(async {
-        let one = client("memory:delivered_grant").await;
-        let line = one.clone();
-        let visits = tokio::task::spawn_blocking(move || {
-            coming_and_going(&line, |answer| {
-                let Some(guard) = answer else { return };
+fn delivered_grant_survives_last_waiter_leaving() {
+    run_test(async {
+        let one = connect("memory:delivered_grant").await;
+        let client = one.clone();
+        let churn = tokio::task::spawn_blocking(move || {
+            churn_queue(&client, |result| {
+                let Some(guard) = result else { return };
                 let guard = guard.unwrap();
                 (0..3).for_each(|_| std::thread::yield_now());
                 assert_eq!(guard.state(), GuardState::Held);
             });
         });
-        visits.await.unwrap();
-        nothing_left(&one).await;
+        churn.await.unwrap();
+        await_empty(&one).await;
     });
 }
 
 /// A xorshift generator, so that a seed reproduces a run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl Rng {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        (self.0 >> 20) % sides
+        (self.0 >> 20) % bound
     }
 }
 
 #[derive(Default)]
 struct Attempts {
-    begun: AtomicUsize,
+    started: AtomicUsize,
     ended: AtomicUsize,
     /// Outcomes without a start. Counted, since a panic in an observer does not fail the test.
-    early: AtomicUsize,
+    unmatched: AtomicUsize,
 }
 
 impl Observer for Attempts {
     fn saw(&self, event: &Observed) {
         match &event.what {
-            What::Attempt => self.begun.fetch_add(1, Ordering::SeqCst),
+            What::Attempt => self.started.fetch_add(1, Ordering::SeqCst),
             What::Granted(_) | What::Failed(_) => {
                 let ended = self.ended.fetch_add(1, Ordering::SeqCst) + 1;
-                self.early.fetch_add(
-                    usize::from(ended > self.begun.load(Ordering::SeqCst)),
+                self.unmatched.fetch_add(
+                    usize::from(ended > self.started.load(Ordering::SeqCst)),
                     Ordering::SeqCst,
                 )
             }
@@ -98,7 +98,7 @@ impl Observer for Attempts {
 }
 
 /// Acquires and uses the lock with random options, or gives up while waiting.
-async fn visit(client: &Client, resource: Option<&Resource>, mut dice: Dice) {
+async fn acquire_randomly(client: &Client, resource: Option<&Resource>, mut rng: Rng) {
     let policies = [
         lock(client).ttl(Duration::from_millis(400)),
         lock(client).ttl(Duration::from_millis(500)).renew(Renewal::Off),
@@ -108,60 +108,60 @@ async fn visit(client: &Client, resource: Option<&Resource>, mut dice: Dice) {
             .max_hold(Duration::from_millis(50)),
         lock(client).ttl(Duration::from_millis(700)).min_hold(Duration::from_millis(2)),
     ];
-    let lock = &policies[dice.roll(8).saturating_sub(4) as usize];
-    let guard = match dice.roll(4) {
-        0 => timeout(Duration::from_micros(dice.roll(30_000)), lock.acquire())
+    let lock = &policies[rng.below(8).saturating_sub(4) as usize];
+    let guard = match rng.below(4) {
+        0 => timeout(Duration::from_micros(rng.below(30_000)), lock.acquire())
             .await
             .ok()
-            .map(|got| got.unwrap()),
-        1 => lock.acquire_timeout(Duration::from_micros(dice.roll(60_000))).await.ok().flatten(),
+            .map(|result| result.unwrap()),
+        1 => lock.acquire_timeout(Duration::from_micros(rng.below(60_000))).await.ok().flatten(),
         _ => Some(lock.acquire().await.unwrap()),
     };
     let Some(guard) = guard else { return };
     if guard.check(Duration::from_millis(50)).is_ok()
         && let Some(resource) = resource
     {
-        resource.used_under(&guard).await;
+        resource.access(&guard).await;
     }
-    if dice.roll(10) == 0 {
-        sleep(Duration::from_millis(dice.roll(500))).await;
+    if rng.below(10) == 0 {
+        sleep(Duration::from_millis(rng.below(500))).await;
     }
-    if dice.roll(2) == 0 {
+    if rng.below(2) == 0 {
         let _ = guard.release().await;
     }
 }
 
 /// Freezes and fails the store at random times. With `loses_data`, it also loses its holders.
-async fn trouble(store: &MemoryStore, mut dice: Dice, forgetful: bool) {
+async fn inject_faults(store: &MemoryStore, mut rng: Rng, loses_data: bool) {
     let resource = ResourceName::new("a").unwrap();
     for _ in 0..15 {
-        sleep(Duration::from_millis(dice.roll(150))).await;
-        if forgetful {
+        sleep(Duration::from_millis(rng.below(150))).await;
+        if loses_data {
             store.expire(&resource);
         }
-        match dice.roll(3) {
+        match rng.below(3) {
             0 => store.fail(Some(leasehold::Error::unavailable("the store is loading"))),
             _ => store.freeze(),
         }
-        sleep(Duration::from_millis(dice.roll(400))).await;
+        sleep(Duration::from_millis(rng.below(400))).await;
         store.fail(None);
         store.thaw();
     }
 }
 
 #[test]
-fn in_trouble_no_two_hold_and_tokens_rise_and_no_line_is_forgotten() {
-    a_run_in_trouble(false);
+fn queues_stay_safe_and_live_under_store_faults() {
+    run_with_faults(false);
 }
 
 #[test]
-fn a_store_that_forgets_who_holds_forgets_no_line() {
-    a_run_in_trouble(true);
+fn queues_stay_live_when_store_loses_holders() {
+    run_with_faults(true);
 }
 
-fn a_run_in_trouble(forgetful: bool) {
+fn run_with_faults(loses_data: bool) {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
-    play(async move {
+    run_test(async move {
         let (store, attempts, resource) =
             (MemoryStore::new(), Arc::new(Attempts::default()), Arc::new(Resource::default()));
         let mut clients = Vec::new();
@@ -172,94 +172,95 @@ fn a_run_in_trouble(forgetful: bool) {
             let builder = Client::builder().observer(Arc::clone(&attempts) as Arc<dyn Observer>);
             clients.push(builder.connect_with(connect).await.unwrap());
         }
-        let over = Arc::new(AtomicUsize::new(0));
+        let stop = Arc::new(AtomicUsize::new(0));
         let mut tasks = Vec::new();
         for task in 0..24u64 {
-            let (client, resource, over) =
-                (clients[task as usize % 3].clone(), Arc::clone(&resource), Arc::clone(&over));
+            let (client, resource, stop) =
+                (clients[task as usize % 3].clone(), Arc::clone(&resource), Arc::clone(&stop));
             tasks.push(tokio::spawn(async move {
-                let mut dice = Dice(seed * 1_000_003 + task * 7_919 + 1);
-                while over.load(Ordering::SeqCst) == 0 {
-                    visit(
+                let mut rng = Rng(seed * 1_000_003 + task * 7_919 + 1);
+                while stop.load(Ordering::SeqCst) == 0 {
+                    acquire_randomly(
                         &client,
-                        (!forgetful).then_some(&*resource),
-                        Dice(dice.roll(u64::MAX) | 1),
+                        (!loses_data).then_some(&*resource),
+                        Rng(rng.below(u64::MAX) | 1),
                     )
                     .await;
                 }
             }));
         }
-        trouble(&store, Dice(seed * 31 + 5), forgetful).await;
-        over.store(1, Ordering::SeqCst);
+        inject_faults(&store, Rng(seed * 31 + 5), loses_data).await;
+        stop.store(1, Ordering::SeqCst);
         for task in tasks {
-            timeout(SOON, task).await.expect("a queue is stuck").unwrap();
+            timeout(MAX_WAIT, task).await.expect("a queue is stuck").unwrap();
         }
-        nothing_left(&clients[0]).await;
+        await_empty(&clients[0]).await;
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
-        until("outcomes", async || count(&attempts.begun) == count(&attempts.ended)).await;
-        assert!(count(&attempts.begun) > 100);
-        assert_eq!(count(&attempts.early), 0, "an outcome was reported without an attempt");
+        wait_for("outcomes", async || count(&attempts.started) == count(&attempts.ended)).await;
+        assert!(count(&attempts.started) > 100);
+        assert_eq!(count(&attempts.unmatched), 0, "an outcome was reported without an attempt");
     });
 }
 
 #[test]
-fn every_attempt_is_seen_to_its_end_by_a_shutdown_too() {
-    play(async {
+fn shutdown_reports_outcome_of_every_attempt() {
+    run_test(async {
         let attempts = Arc::new(Attempts::default());
         let builder = Client::builder().observer(Arc::clone(&attempts) as Arc<dyn Observer>);
         let one = builder.connect("memory:seen_by_a_shutdown").await.unwrap();
         let (first, second) = (lock(&one), lock(&one).ttl(Duration::from_secs(9)));
         let held = first.acquire().await.unwrap();
-        let waits: Vec<_> =
-            join_all([&first, &first, &second, &second].map(|lock| impatient(lock.clone(), SOON)))
-                .await;
+        let waiters: Vec<_> = join_all(
+            [&first, &first, &second, &second].map(|lock| enqueue_timeout(lock.clone(), MAX_WAIT)),
+        )
+        .await;
         one.shutdown().await;
-        for wait in waits {
-            let error = timeout(SOON, wait).await.unwrap().unwrap().unwrap_err();
+        for waiter in waiters {
+            let error = timeout(MAX_WAIT, waiter).await.unwrap().unwrap().unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unavailable);
         }
         assert_eq!(first.acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
         drop(held);
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
-        until("all outcomes", async || count(&attempts.ended) == 5).await;
-        assert_eq!((count(&attempts.begun), count(&attempts.early)), (5, 0));
+        wait_for("all outcomes", async || count(&attempts.ended) == 5).await;
+        assert_eq!((count(&attempts.started), count(&attempts.unmatched)), (5, 0));
     });
 }
 
 /// Records the events that end a hold, and whether each reports a release latency.
 #[derive(Default)]
-struct Ends(std::sync::Mutex<Vec<(String, bool)>>);
+struct HoldEndings(std::sync::Mutex<Vec<(String, bool)>>);
 
-impl Observer for Ends {
+impl Observer for HoldEndings {
     fn saw(&self, event: &Observed) {
-        let what = match &event.what {
+        let label = match &event.what {
             What::Released(_) => "released",
             What::Lost(_) => "lost",
             What::LetGo(_) => "after loss",
             _ => return,
         };
-        self.0.lock().unwrap().push((what.into(), event.took.is_some()));
+        self.0.lock().unwrap().push((label.into(), event.took.is_some()));
     }
 }
 
 #[test]
-fn only_a_release_that_the_store_answers_takes_time() {
-    play(async {
-        let ends = Arc::new(Ends::default());
-        let observer = Arc::clone(&ends) as Arc<dyn Observer>;
+fn only_release_in_store_reports_latency() {
+    run_test(async {
+        let endings = Arc::new(HoldEndings::default());
+        let observer = Arc::clone(&endings) as Arc<dyn Observer>;
         let url = "memory:ends_of_holds";
         let one = Client::builder().observer(observer).connect(url).await.unwrap();
         let held = lock(&one).acquire().await.unwrap();
-        let next = in_line(lock(&one)).await;
+        let next = enqueue(lock(&one)).await;
         held.release().await.unwrap();
-        got(next).await.release().await.unwrap();
+        granted(next).await.release().await.unwrap();
         let fixed = lock(&one).ttl(Duration::from_millis(400)).renew(Renewal::Off);
         let lost = fixed.acquire().await.unwrap();
         lost.lost().await;
         drop(lost);
         let expected =
             [("released", false), ("released", true), ("lost", false), ("after loss", false)];
-        let expected = expected.map(|(what, took)| (what.to_owned(), took));
-        until("the end of each hold", async || *ends.0.lock().unwrap() == expected).await;
+        let expected = expected.map(|(label, has_latency)| (label.to_owned(), has_latency));
+        wait_for("the end of each hold", async || *endings.0.lock().unwrap() == expected).await;
     });
 }

@@ -19,11 +19,11 @@ fn runtime() -> Runtime {
 /// How often each command was called by clients or by scripts since the last reset.
 fn calls(server: &RedisServer) -> HashMap<String, u64> {
     let stats: String = server.query(&["INFO", "commandstats"]);
-    let line = |line: &str| {
-        let (name, rest) = line.trim().strip_prefix("cmdstat_")?.split_once(":calls=")?;
+    let parse_line = |parse_line: &str| {
+        let (name, rest) = parse_line.trim().strip_prefix("cmdstat_")?.split_once(":calls=")?;
         Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
     };
-    stats.lines().filter_map(line).collect()
+    stats.lines().filter_map(parse_line).collect()
 }
 
 /// Counts native claims and top-level script calls since the last reset, except for registry
@@ -36,16 +36,16 @@ fn requests(server: &RedisServer) -> u64 {
     sum(&["evalsha", "eval", "incr"]) - sum(&["zadd"])
 }
 
-fn reset(server: &RedisServer) {
+fn reset_stats(server: &RedisServer) {
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
 }
 
 #[test]
-fn an_uncontended_cycle_is_two_requests() {
+fn uncontended_cycle_takes_two_requests() {
     let server = RedisServer::start();
     runtime().block_on(async {
         let client = Client::connect(&server.url()).await.unwrap();
-        reset(&server);
+        reset_stats(&server);
         for n in 0..500 {
             let lock = client.mutex(format!("order:{n}:pay")).unwrap();
             lock.acquire().await.unwrap().release().await.unwrap();
@@ -58,12 +58,12 @@ fn an_uncontended_cycle_is_two_requests() {
 /// The textbook lock executes the same commands, except for the `INCR` of the token.
 /// `cargo xtask bench` compares the server's time.
 #[test]
-fn an_uncontended_cycle_executes_one_command_more_than_the_textbook() {
+fn uncontended_cycle_adds_one_command_to_textbook_lock() {
     const CYCLES: u64 = 500;
     let server = RedisServer::start();
     runtime().block_on(async {
         let client = Client::connect(&server.url()).await.unwrap();
-        reset(&server);
+        reset_stats(&server);
         for n in 0..CYCLES {
             let lock = client.mutex(format!("order:{n}:pay")).unwrap();
             lock.acquire().await.unwrap().release().await.unwrap();
@@ -80,7 +80,7 @@ fn an_uncontended_cycle_executes_one_command_more_than_the_textbook() {
 
 /// A claim, the renewal of its grant, and a release.
 #[test]
-fn a_hand_off_takes_three_requests_at_most() {
+fn hand_off_takes_at_most_three_requests() {
     let server = RedisServer::start();
     runtime().block_on(async {
         let one = Client::connect(&server.url()).await.unwrap();
@@ -89,13 +89,13 @@ fn a_hand_off_takes_three_requests_at_most() {
         let two = two.mutex("stock:shoes:sell").unwrap();
         // The first contention costs one more request, until both clients know of it.
         ping_pong(&one, &two, 4).await;
-        reset(&server);
+        reset_stats(&server);
         ping_pong(&one, &two, 300).await;
-        let made = requests(&server);
+        let count = requests(&server);
         // On a busy machine, a waiter may find the lock free and need no renewal.
         assert!(
-            (600..=960).contains(&made),
-            "{made} requests in 300 hand-offs: {:?}",
+            (600..=960).contains(&count),
+            "{count} requests in 300 hand-offs: {:?}",
             calls(&server)
         );
     });
@@ -116,44 +116,44 @@ async fn ping_pong(one: &Mutex, two: &Mutex, hand_offs: usize) {
 }
 
 #[test]
-fn idle_waiters_send_nothing_but_beats() {
+fn idle_waiters_send_only_heartbeats() {
     let server = RedisServer::start();
     runtime().block_on(async {
         let holder = Client::connect(&server.url()).await.unwrap();
-        let waiters = Client::connect(&server.url()).await.unwrap();
+        let client = Client::connect(&server.url()).await.unwrap();
         let guard =
             holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
-        let waiting: Vec<_> =
-            (0..32).map(|_| waiters.mutex("a").unwrap().local_queue(false)).collect();
-        let tasks: Vec<_> = waiting
+        let locks: Vec<_> =
+            (0..32).map(|_| client.mutex("a").unwrap().local_queue(false)).collect();
+        let tasks: Vec<_> = locks
             .into_iter()
             .map(|lock| tokio::spawn(async move { lock.acquire().await }))
             .collect();
         while holder.inspect("a").await.unwrap().waiters.len() < 32 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        reset(&server);
-        let began = clock::now();
+        reset_stats(&server);
+        let start = clock::now();
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let beats = requests(&server);
-        let seconds = (clock::now() - began) as f64 / 1e9;
+        let heartbeats = requests(&server);
+        let seconds = (clock::now() - start) as f64 / 1e9;
         // One heartbeat per waiter every 2 s to 2.2 s. No renewal of the holder is due.
-        let most = 32.0 * (seconds / 2.0).ceil();
-        assert!((beats as f64) <= most, "{beats} requests in {seconds} s, at most {most}");
+        let max = 32.0 * (seconds / 2.0).ceil();
+        assert!((heartbeats as f64) <= max, "{heartbeats} requests in {seconds} s, at most {max}");
         drop(guard);
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
     });
 }
 
-const HELD: u64 = 100_000;
+const LOCK_COUNT: u64 = 100_000;
 
 #[test]
-fn a_held_lock_costs_its_clients_registry_at_most_130_bytes() {
+fn registry_entry_takes_at_most_130_bytes() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let mut connection = server.connection();
-    for from in (0..HELD).step_by(1_000) {
-        let changes: Vec<Change> = (from..from + 1_000).map(held).collect();
+    for first in (0..LOCK_COUNT).step_by(1_000) {
+        let changes: Vec<Change> = (first..first + 1_000).map(hold_entry).collect();
         let client = ClientRegistry { client: 7, life: Duration::from_secs(60), about: "{}" };
         let call = registry(&space, client, &[], &changes);
         let mut eval = cmd("EVAL");
@@ -161,12 +161,12 @@ fn a_held_lock_costs_its_clients_registry_at_most_130_bytes() {
         eval.exec(&mut connection).unwrap();
     }
     let bytes = server.query::<u64>(&["MEMORY", "USAGE", &space.client(7), "SAMPLES", "0"]) as f64
-        / HELD as f64;
+        / LOCK_COUNT as f64;
     println!("a held lock in its client's registry: {bytes:.1} bytes");
     assert!(bytes <= 130.0, "{bytes}");
 }
 
-fn held(n: u64) -> Change {
+fn hold_entry(n: u64) -> Change {
     // Digits that look random, as those of a real claim do.
     let claim = ClaimId::new(7, (n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let resource = ResourceName::new(&format!("order:{n}:pay")).unwrap();
@@ -179,89 +179,89 @@ fn held(n: u64) -> Change {
     }
 }
 
-const HOLD: Duration = Duration::from_millis(20);
+const HOLD_TIME: Duration = Duration::from_millis(20);
 
 /// Measures hand-offs through a list and `BLPOP`. No hand-off through this server can be faster.
 async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
     let client = redis::Client::open(server.url()).unwrap();
-    let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
-    let mut giver = client.get_multiplexed_async_connection_with_config(&patient).await.unwrap();
-    let mut taker = client.get_multiplexed_async_connection_with_config(&patient).await.unwrap();
-    let (taken, mut times) = mpsc::unbounded_channel();
-    let taking = tokio::spawn(async move {
+    let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+    let mut sender = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
+    let mut receiver = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
+    let (times_tx, mut times_rx) = mpsc::unbounded_channel();
+    let receiving = tokio::spawn(async move {
         for _ in 0..count {
             let _: redis::Value =
-                redis::cmd("BLPOP").arg("baton").arg(0).query_async(&mut taker).await.unwrap();
-            taken.send(clock::now()).unwrap();
+                redis::cmd("BLPOP").arg("baton").arg(0).query_async(&mut receiver).await.unwrap();
+            times_tx.send(clock::now()).unwrap();
         }
     });
-    let mut spans = Vec::new();
+    let mut latencies = Vec::new();
     for _ in 0..count {
-        tokio::time::sleep(HOLD).await;
-        let given = clock::now();
+        tokio::time::sleep(HOLD_TIME).await;
+        let start = clock::now();
         let _: redis::Value =
-            redis::cmd("RPUSH").arg("baton").arg("x").query_async(&mut giver).await.unwrap();
-        spans.push(times.recv().await.unwrap().saturating_sub(given));
+            redis::cmd("RPUSH").arg("baton").arg("x").query_async(&mut sender).await.unwrap();
+        latencies.push(times_rx.recv().await.unwrap().saturating_sub(start));
     }
-    taking.await.unwrap();
-    spans
+    receiving.await.unwrap();
+    latencies
 }
 
 /// The time from the call of a release to the return of the waiter's acquire.
-async fn our_hand_offs(url: &str, count: usize) -> Vec<u64> {
+async fn lock_hand_offs(url: &str, count: usize) -> Vec<u64> {
     let (one, two) = (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
     let locks = [one.mutex("a").unwrap(), two.mutex("a").unwrap()];
     let mut held = locks[0].acquire().await.unwrap();
-    let mut spans = Vec::new();
+    let mut latencies = Vec::new();
     for n in 0..count {
         let next = locks[(n + 1) % 2].clone();
-        let (granted, mut grant) = mpsc::unbounded_channel();
+        let (grant_tx, mut grant_rx) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let guard = next.acquire().await.unwrap();
-            granted.send((clock::now(), guard)).unwrap();
+            grant_tx.send((clock::now(), guard)).unwrap();
         });
-        tokio::time::sleep(HOLD).await;
-        let given = clock::now();
+        tokio::time::sleep(HOLD_TIME).await;
+        let start = clock::now();
         held.release().await.unwrap();
-        let (at, guard) = grant.recv().await.unwrap();
-        spans.push(at.saturating_sub(given));
+        let (granted_at, guard) = grant_rx.recv().await.unwrap();
+        latencies.push(granted_at.saturating_sub(start));
         held = guard;
     }
     held.release().await.unwrap();
-    spans
+    latencies
 }
 
-fn median(spans: &mut [u64]) -> u64 {
-    spans.sort_unstable();
-    spans[spans.len() / 2]
+fn median(latencies: &mut [u64]) -> u64 {
+    latencies.sort_unstable();
+    latencies[latencies.len() / 2]
 }
 
 #[test]
-fn a_hand_off_comes_soon_after_that_of_a_popped_list() {
+fn hand_off_takes_at_most_10_times_as_long_as_blpop() {
     let server = RedisServer::start();
     let runtime = runtime();
     // The two alternate, so that both see the same load. Load can disturb a run, so one passing run
     // is enough: a waiter that polls takes more than a hundred times as long. `cargo xtask bench`
     // measures the ratio itself.
     let passes = || {
-        let (mut floor, mut ours) = (Vec::new(), Vec::new());
+        let (mut baseline, mut measured) = (Vec::new(), Vec::new());
         for _ in 0..4 {
-            floor.extend(runtime.block_on(blpop_hand_offs(&server, 50)));
-            ours.extend(runtime.block_on(our_hand_offs(&server.url(), 50)));
+            baseline.extend(runtime.block_on(blpop_hand_offs(&server, 50)));
+            measured.extend(runtime.block_on(lock_hand_offs(&server.url(), 50)));
         }
-        let (floor, ours) = (median(&mut floor), median(&mut ours));
-        println!("release to grant: {} µs, BLPOP {} µs", ours / 1_000, floor / 1_000);
-        ours as f64 / floor as f64 <= 10.0
+        let (baseline, measured) = (median(&mut baseline), median(&mut measured));
+        println!("release to grant: {} µs, BLPOP {} µs", measured / 1_000, baseline / 1_000);
+        measured as f64 / baseline as f64 <= 10.0
     };
     assert!((0..4).any(|_| passes()), "see above");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn a_hand_off_between_clients_of_a_file_takes_at_most_20_ms() {
+fn sqlite_hand_off_takes_at_most_20_ms() {
     let database = crate::support::sqlite::open();
-    let mut spans = runtime().block_on(our_hand_offs(&database.url(), 200));
-    let median = median(&mut spans);
+    let mut latencies = runtime().block_on(lock_hand_offs(&database.url(), 200));
+    let median = median(&mut latencies);
     println!("release to grant: {} µs", median / 1_000);
     assert!(median <= 20_000_000, "{median} ns");
 }
@@ -273,7 +273,7 @@ fn connections(server: &RedisServer) -> Vec<String> {
 }
 
 #[test]
-fn a_thousand_locks_and_128_waiters_share_three_connections_also_after_100_reconnects() {
+fn many_locks_and_reconnects_use_at_most_three_connections() {
     let server = RedisServer::start();
     runtime().block_on(async {
         let client = Client::connect(&server.url()).await.unwrap();
@@ -287,7 +287,7 @@ fn a_thousand_locks_and_128_waiters_share_three_connections_also_after_100_recon
                 tokio::spawn(async move { lock.acquire().await })
             })
             .collect();
-        while client.list().await.unwrap().iter().filter(|seen| !seen.waiters.is_empty()).count()
+        while client.list().await.unwrap().iter().filter(|info| !info.waiters.is_empty()).count()
             < 128
         {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -311,34 +311,34 @@ fn a_thousand_locks_and_128_waiters_share_three_connections_also_after_100_recon
 }
 
 #[test]
-fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind() {
+fn cancelled_acquires_leave_nothing_behind() {
     let server = RedisServer::start();
     runtime().block_on(async {
         let holder = Client::connect(&server.url()).await.unwrap();
-        let dropper = Client::connect(&server.url()).await.unwrap();
+        let canceller = Client::connect(&server.url()).await.unwrap();
         let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
         for n in 0..100u64 {
             // Cancel acquires of a free and a held lock, after zero to a few round trips.
-            let lock = dropper.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
-            let wait = Duration::from_micros(n * n * 37 % 1_500);
+            let lock = canceller.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
+            let timeout = Duration::from_micros(n * n * 37 % 1_500);
             let acquire = async move { lock.acquire().await };
-            let _ = tokio::time::timeout(wait, acquire).await;
+            let _ = tokio::time::timeout(timeout, acquire).await;
         }
         guard.release().await.unwrap();
-        let only_ours = |keys: &[String]| {
+        let has_no_locks = |keys: &[String]| {
             keys.iter().all(|key| key.contains("\u{1}client") || key.ends_with("\u{1}token"))
         };
         for _ in 0..400 {
-            if only_ours(&server.keys()) {
+            if has_no_locks(&server.keys()) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(only_ours(&server.keys()), "{:?}", server.keys());
+        assert!(has_no_locks(&server.keys()), "{:?}", server.keys());
         let channels: Vec<String> = server.query(&["PUBSUB", "CHANNELS"]);
         assert_eq!(channels.len(), 2, "one per client: {channels:?}");
         holder.shutdown().await;
-        dropper.shutdown().await;
+        canceller.shutdown().await;
     });
     assert_eq!(server.keys(), ["leasehold:\u{1}token"]);
 }
