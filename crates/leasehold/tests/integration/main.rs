@@ -54,6 +54,8 @@ mod redis_faults;
 #[cfg(feature = "_servers")]
 mod redis_list;
 #[cfg(feature = "_servers")]
+mod redis_outages;
+#[cfg(feature = "_servers")]
 mod redis_queue;
 #[cfg(feature = "_servers")]
 mod redis_races;
@@ -79,8 +81,6 @@ mod support;
 mod tls;
 #[cfg(feature = "_servers")]
 mod transactions;
-#[cfg(feature = "_servers")]
-mod trouble;
 #[cfg(feature = "_servers")]
 mod urls;
 #[cfg(feature = "_servers")]

@@ -15,15 +15,15 @@ async fn connect(server: &MinioServer) -> Client {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_refused_client_is_told_what_to_change() {
+async fn connect_errors_name_the_remedy() {
     let server = MinioServer::start();
     let url = server.url();
-    let missing = open_error(&url.replace("//locks", "//nowhere")).await;
-    let told = format!("objects: 127.0.0.1:{} has no bucket of this name", server.port());
-    assert_eq!(missing, (ErrorKind::Config, told));
-    let nobody = open_error(&server.url_at(1, "")).await;
-    let told = "objects: no connection to 127.0.0.1:1: no server listens there";
-    assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
+    let no_bucket = open_error(&url.replace("//locks", "//nowhere")).await;
+    let expected = format!("objects: 127.0.0.1:{} has no bucket of this name", server.port());
+    assert_eq!(no_bucket, (ErrorKind::Config, expected));
+    let no_server = open_error(&server.url_at(1, "")).await;
+    let expected = "objects: no connection to 127.0.0.1:1: no server listens there";
+    assert_eq!(no_server, (ErrorKind::Unavailable, expected.to_owned()));
     let (kind, message) = open_error(&url.replace("credentials=", "credentials=/nowhere")).await;
     assert!(
         kind == ErrorKind::Permission && message.contains("has no key in /nowhere"),
@@ -40,7 +40,7 @@ async fn a_refused_client_is_told_what_to_change() {
 /// Login tools write the refreshed credentials to the same file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn credentials_that_end_and_are_renewed_keep_the_lock() {
+async fn lock_survives_refresh_of_expired_credentials() {
     let server = MinioServer::start();
     let client = connect(&server).await;
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
@@ -59,20 +59,20 @@ async fn credentials_that_end_and_are_renewed_keep_the_lock() {
 /// Such a store would allow two holders.
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
+async fn store_without_conditional_writes_is_rejected() {
     let server = MinioServer::start();
-    let careless = serve_fixed_responses("404 Not Found", "200 OK\r\nETag: \"1\"");
-    let (kind, message) = open_error(&server.url_at(careless, "")).await;
+    let unsafe_port = serve_fixed_responses("404 Not Found", "200 OK\r\nETag: \"1\"");
+    let (kind, message) = open_error(&server.url_at(unsafe_port, "")).await;
     assert!(
         kind == ErrorKind::Unsupported && message.contains("two processes could hold one lock"),
         "{message}"
     );
-    let old = serve_fixed_responses("404 Not Found", "501 Not Implemented");
-    assert_eq!(open_error(&server.url_at(old, "")).await.0, ErrorKind::Unsupported);
+    let outdated_port = serve_fixed_responses("404 Not Found", "501 Not Implemented");
+    assert_eq!(open_error(&server.url_at(outdated_port, "")).await.0, ErrorKind::Unsupported);
 }
 
 /// Connects, then acquires, renews and releases a lock, and checks that it is free.
-async fn use_a_lock(url: &str, name: &str) {
+async fn run_lock_cycle(url: &str, name: &str) {
     let client = Client::connect(url).await.unwrap();
     let guard = client.mutex(name).unwrap().acquire().await.unwrap();
     let claim = guard.detach().await.unwrap().claim;
@@ -89,22 +89,22 @@ fn allow_one_write_per_second(contents: &mut BucketState, request: &WebRequest) 
 }
 
 #[tokio::test]
-async fn waiters_stay_outside_the_queue_once_the_store_has_limited_their_writes() {
+async fn throttled_waiters_stay_out_of_queue() {
     let bucket = FakeBucket::start();
     let holder = Client::connect(&bucket.url()).await.unwrap();
     let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(3600)).acquire().await.unwrap();
-    let mut waits = Vec::new();
+    let mut tasks = Vec::new();
     for name in ["b", "c", "d"] {
-        let (client, mut refusal) =
+        let (client, mut rejection) =
             (Client::connect(&bucket.url()).await.unwrap(), Some(status(429)));
         bucket.set_quirk(move |contents, request| {
-            refusal
+            rejection
                 .take_if(|_| request.method == "PUT")
                 .unwrap_or_else(|| contents.execute(request))
         });
         client.mutex(name).unwrap().acquire().await.unwrap().release().await.unwrap();
 
-        waits.push(tokio::spawn(async move { client.mutex("a").unwrap().acquire().await }));
+        tasks.push(tokio::spawn(async move { client.mutex("a").unwrap().acquire().await }));
     }
 
     let waiters = async || holder.inspect("a").await.unwrap().waiters.len();
@@ -113,43 +113,43 @@ async fn waiters_stay_outside_the_queue_once_the_store_has_limited_their_writes(
 }
 
 #[tokio::test]
-async fn first_clients_connect_together_to_a_store_with_one_write_per_second_and_object() {
+async fn concurrent_first_connects_survive_write_rate_limit() {
     let bucket = FakeBucket::start();
     bucket.set_quirk(allow_one_write_per_second);
     let url = bucket.url();
 
-    let clients = ["a", "b", "c", "d", "e", "f"].map(|name| use_a_lock(&url, name));
+    let clients = ["a", "b", "c", "d", "e", "f"].map(|name| run_lock_cycle(&url, name));
 
     futures_util::future::join_all(clients).await;
 }
 
-fn refuse_quoted_etags(contents: &mut BucketState, request: &WebRequest) -> WebResponse {
+fn reject_quoted_etags(contents: &mut BucketState, request: &WebRequest) -> WebResponse {
     let is_quoted = request.headers.get("if-match").is_some_and(|tag| tag.starts_with('"'));
     if is_quoted { status(412) } else { contents.execute(request) }
 }
 
 /// Some versions of Ceph reject them. An older Leasehold has already probed this bucket.
 #[tokio::test]
-async fn locks_work_on_a_store_that_refuses_quoted_etags_also_after_an_earlier_version() {
+async fn locks_work_on_store_that_rejects_quoted_etags() {
     let bucket = FakeBucket::start();
-    bucket.set_quirk(refuse_quoted_etags);
+    bucket.set_quirk(reject_quoted_etags);
     bucket.put_old_marker();
 
-    use_a_lock(&bucket.url(), "a").await;
+    run_lock_cycle(&bucket.url(), "a").await;
 
     bucket.set_quirk(|contents, request| match request.path.ends_with(".trial") {
         true => status(400),
-        false => refuse_quoted_etags(contents, request),
+        false => reject_quoted_etags(contents, request),
     });
-    use_a_lock(&bucket.url(), "a").await;
+    run_lock_cycle(&bucket.url(), "a").await;
 }
 
 #[tokio::test]
-async fn unquoted_etags_are_not_used_on_a_store_that_ignores_them() {
+async fn unquoted_etags_are_not_used_if_store_ignores_them() {
     let bucket = FakeBucket::start();
     bucket.set_quirk(|contents, request| match request.headers.get("if-match") {
         Some(tag) if !tag.starts_with('"') => ("200 OK\r\nETag: \"1\"".into(), String::new()),
-        _ => refuse_quoted_etags(contents, request),
+        _ => reject_quoted_etags(contents, request),
     });
 
     let (kind, message) = open_error(&bucket.url()).await;
@@ -158,7 +158,7 @@ async fn unquoted_etags_are_not_used_on_a_store_that_ignores_them() {
 }
 
 #[tokio::test]
-async fn a_store_that_never_replaces_an_object_is_refused_by_the_first_client() {
+async fn store_that_never_overwrites_is_rejected() {
     let bucket = FakeBucket::start();
     bucket.set_quirk(|contents, request| match contents.objects.get(&request.path) {
         Some(_) if request.method == "PUT" => status(409),
@@ -171,7 +171,7 @@ async fn a_store_that_never_replaces_an_object_is_refused_by_the_first_client() 
 }
 
 #[tokio::test]
-async fn locks_work_under_a_policy_that_allows_only_conditional_writes() {
+async fn locks_work_if_policy_allows_only_conditional_writes() {
     let bucket = FakeBucket::start();
     bucket.set_quirk(|contents, request| {
         let has_condition = request.headers.keys().any(|name| name.starts_with("if-"));
@@ -182,11 +182,11 @@ async fn locks_work_under_a_policy_that_allows_only_conditional_writes() {
         }
     });
 
-    use_a_lock(&bucket.url(), "a").await;
+    run_lock_cycle(&bucket.url(), "a").await;
 }
 
 #[tokio::test]
-async fn a_read_only_user_lists_a_prefix_that_an_earlier_version_has_probed() {
+async fn read_only_user_lists_prefix_probed_by_older_version() {
     let bucket = FakeBucket::start();
     bucket.put_old_marker();
     bucket.set_quirk(|contents, request| match &*request.method {
@@ -200,7 +200,7 @@ async fn a_read_only_user_lists_a_prefix_that_an_earlier_version_has_probed() {
 }
 
 #[tokio::test]
-async fn an_error_after_a_completed_write_does_not_leave_the_lock_held() {
+async fn error_after_completed_write_leaks_no_lock() {
     for code in [500, 502, 503, 504] {
         let bucket = FakeBucket::start();
         let client = Client::connect(&bucket.url()).await.unwrap();
@@ -219,7 +219,7 @@ async fn an_error_after_a_completed_write_does_not_leave_the_lock_held() {
 }
 
 #[tokio::test]
-async fn list_fails_if_a_lock_cannot_be_read() {
+async fn list_fails_if_lock_is_unreadable() {
     let bucket = FakeBucket::start();
     let client = Client::connect(&bucket.url()).await.unwrap();
     let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
@@ -237,14 +237,14 @@ async fn list_fails_if_a_lock_cannot_be_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
+async fn lock_survives_throttling() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
 
-    for refusal in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
-        proxy.redirect_to(serve_fixed_responses(refusal, refusal));
+    for rejection in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
+        proxy.redirect_to(serve_fixed_responses(rejection, rejection));
         proxy.reset_connections();
         scenarios::until("the throttling is not reported", async || {
             let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
@@ -263,16 +263,16 @@ async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
 /// A non-blocking acquire can take over, since leases expire by the store's clock.
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
+async fn dead_holder_expires_for_non_blocking_acquire() {
     let server = MinioServer::start();
     let dead = acquire(&connect(&server).await, "a").await.detach().await.unwrap();
-    let begun = Instant::now();
+    let start = Instant::now();
     let next = loop {
         let lock = connect(&server).await.mutex("a").unwrap();
         if let Some(next) = lock.try_acquire().await.unwrap() {
             break next;
         }
-        assert!(begun.elapsed() < TTL * 5, "the lock is still held");
+        assert!(start.elapsed() < TTL * 5, "the lock is still held");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
@@ -281,13 +281,13 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_dead_reader_expires_while_short_lived_clients_write() {
+async fn dead_reader_expires_while_short_lived_clients_write() {
     let server = MinioServer::start();
     scenarios::expire_dead_reader(&server.url()).await;
 }
 
 #[tokio::test]
-async fn a_proxy_that_changes_the_times_never_gives_two_holders_and_is_diagnosed() {
+async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
     for (from, to) in [("Date: Thu, 01", "Date: Fri, 02"), ("Last-Modified", "Removed")] {
         let bucket = FakeBucket::start();
         bucket.set_quirk(move |contents, request| {
@@ -313,12 +313,12 @@ async fn a_proxy_that_changes_the_times_never_gives_two_holders_and_is_diagnosed
 /// An operator or a lifecycle rule may delete it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
+async fn deleted_object_is_reported_as_loss_and_tokens_rise() {
     let server = MinioServer::start();
-    let (early, late) = (connect(&server).await, connect(&server).await);
-    let guard = acquire(&early, "a").await;
+    let (first, second) = (connect(&server).await, connect(&server).await);
+    let guard = acquire(&first, "a").await;
     server.delete("leasehold/a");
-    let next = acquire(&late, "a").await;
+    let next = acquire(&second, "a").await;
     assert!(next.token() > guard.token());
     scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     assert_eq!(next.state(), GuardState::Held);
@@ -326,7 +326,7 @@ async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn an_object_of_another_program_is_left_alone() {
+async fn foreign_object_is_not_modified() {
     let server = MinioServer::start();
     let client = connect(&server).await;
     client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
@@ -340,22 +340,22 @@ async fn an_object_of_another_program_is_left_alone() {
 /// They repeat a lock's name, so a listing that resumes after the last name would loop forever.
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn locks_of_a_prefix_below_and_copied_objects_are_not_listed() {
+async fn list_skips_nested_prefixes_and_copied_objects() {
     let server = MinioServer::start();
     let client = connect(&server).await;
-    let below = Client::connect(&server.url_at(server.port(), "/leasehold")).await.unwrap();
-    let _guards = (acquire(&client, "a").await, acquire(&below, "a").await);
+    let nested = Client::connect(&server.url_at(server.port(), "/leasehold")).await.unwrap();
+    let _guards = (acquire(&client, "a").await, acquire(&nested, "a").await);
     server.put("leasehold/a.copy", &server.get("leasehold/a"));
 
     let listed = client.list().await.unwrap();
 
     assert_eq!(listed.len(), 1, "{listed:?}");
-    assert_eq!(below.list().await.unwrap().len(), 1);
+    assert_eq!(nested.list().await.unwrap().len(), 1);
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_lock_and_its_release_take_two_requests() {
+async fn acquire_and_release_take_two_requests() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
@@ -371,7 +371,7 @@ async fn a_lock_and_its_release_take_two_requests() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
+fn cut_connections_keep_exclusion_and_leak_no_lock() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::take_turns(&server.url_at(proxy.port(), ""), || proxy.reset_connections());
@@ -379,7 +379,7 @@ fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+fn partitioned_holder_detects_loss_before_next_grant() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::isolate_holder(&server.url(), &server.url_at(proxy.port(), ""), &proxy);
@@ -387,7 +387,7 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+async fn lock_survives_lost_renewal_reply() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::lose_reply(&server.url(), &server.url_at(proxy.port(), ""), &proxy).await;
@@ -395,14 +395,14 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+async fn holder_and_waiter_survive_server_restart() {
     let mut server = MinioServer::start();
     scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+async fn frozen_server_loses_hold_in_time_and_recovers() {
     let server = MinioServer::start();
     scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }

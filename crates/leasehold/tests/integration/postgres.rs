@@ -11,12 +11,12 @@ use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-fn through(proxy: &Proxy) -> String {
+fn proxy_url(proxy: &Proxy) -> String {
     format!("postgres://postgres@127.0.0.1:{}/postgres", proxy.port())
 }
 
 #[tokio::test]
-async fn a_refused_client_is_told_what_to_change() {
+async fn connect_errors_name_the_remedy() {
     let server = PostgresServer::start();
     let as_user = |user: &str| server.url().replace("postgres@", user);
     let in_database = |name: &str| format!("{}/{name}", server.url().rsplit_once('/').unwrap().0);
@@ -27,7 +27,7 @@ async fn a_refused_client_is_told_what_to_change() {
     server.require_password("app");
     server.prepend_hba_rule("hostnossl all safe 127.0.0.1/32 reject");
 
-    for (url, expected, told) in [
+    for (url, kind, reason) in [
         (as_user("app:wrong@"), ErrorKind::Permission, "refuses this user or password"),
         (
             as_user("app@"),
@@ -50,14 +50,14 @@ async fn a_refused_client_is_told_what_to_change() {
             "accepts no writes, since default_transaction_read_only is on for this server, database or user: turn it off for this user with ALTER ROLE",
         ),
     ] {
-        let expected = (expected, format!("postgres: 127.0.0.1:{} {told}", server.port()));
+        let expected = (kind, format!("postgres: 127.0.0.1:{} {reason}", server.port()));
         assert_eq!(open_error(&url).await, expected);
     }
 }
 
 /// All of them find the tables missing, and one creates them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_clients_of_a_database_may_come_at_once() {
+async fn first_clients_can_connect_concurrently() {
     let server = PostgresServer::start();
     for number in 0..5 {
         let url = format!("{}?lock_schema=s{number}", server.url());
@@ -75,7 +75,7 @@ async fn the_first_clients_of_a_database_may_come_at_once() {
 
 /// The tables are missing, and an ordinary user may not create them.
 #[tokio::test]
-async fn an_administrator_pastes_the_statements_of_the_error() {
+async fn statements_in_error_fix_missing_table() {
     let server = PostgresServer::start();
     let as_user = |user: &str| server.url().replace("postgres@", user);
     server.query("CREATE ROLE \"my-app\" LOGIN; CREATE ROLE reader LOGIN");
@@ -88,14 +88,14 @@ async fn an_administrator_pastes_the_statements_of_the_error() {
     acquire(&client, "a").await.release().await.unwrap();
     // Now only permissions are missing.
     let (_, message) = open_error(&as_user("reader@")).await;
-    let rights = message.split_once("runs:\n").unwrap().1;
-    assert!(rights.starts_with("GRANT"), "{message}");
-    server.query(rights);
+    let grants = message.split_once("runs:\n").unwrap().1;
+    assert!(grants.starts_with("GRANT"), "{message}");
+    server.query(grants);
     Client::connect(&as_user("reader@")).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_user_that_may_create_no_schema_has_locks_in_its_own() {
+async fn unprivileged_user_keeps_locks_in_own_schema() {
     let server = PostgresServer::start();
     server.query("CREATE ROLE app LOGIN");
     server.query("CREATE SCHEMA app AUTHORIZATION app");
@@ -107,7 +107,7 @@ async fn a_user_that_may_create_no_schema_has_locks_in_its_own() {
 }
 
 /// Starts a proxy that rejects startup options, like Amazon RDS Proxy. Returns its port.
-fn without_options(server: u16) -> u16 {
+fn proxy_without_options(server_port: u16) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -117,16 +117,16 @@ fn without_options(server: u16) -> u16 {
             if client.read_exact(&mut length).is_err() {
                 continue;
             }
-            let mut words = vec![0; u32::from_be_bytes(length) as usize - 4];
-            client.read_exact(&mut words).unwrap();
-            if words.windows(8).any(|word| word == b"options\0") {
-                let refusal = b"SFATAL\0C0A000\0Mcommand-line options are not supported\0\0";
-                let length = (refusal.len() as u32 + 4).to_be_bytes();
-                client.write_all(&[&b"E"[..], &length, refusal].concat()).unwrap();
+            let mut startup = vec![0; u32::from_be_bytes(length) as usize - 4];
+            client.read_exact(&mut startup).unwrap();
+            if startup.windows(8).any(|word| word == b"options\0") {
+                let rejection = b"SFATAL\0C0A000\0Mcommand-line options are not supported\0\0";
+                let length = (rejection.len() as u32 + 4).to_be_bytes();
+                client.write_all(&[&b"E"[..], &length, rejection].concat()).unwrap();
                 continue;
             }
-            let mut server = TcpStream::connect(("127.0.0.1", server)).unwrap();
-            server.write_all(&[&length[..], &words].concat()).unwrap();
+            let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
+            server.write_all(&[&length[..], &startup].concat()).unwrap();
             let (mut requests, mut replies) =
                 (client.try_clone().unwrap(), server.try_clone().unwrap());
             thread::spawn(move || io::copy(&mut requests, &mut server));
@@ -137,9 +137,9 @@ fn without_options(server: u16) -> u16 {
 }
 
 #[tokio::test]
-async fn locks_work_through_a_proxy_that_refuses_options() {
+async fn locks_work_through_proxy_that_rejects_options() {
     let server = PostgresServer::start();
-    let port = without_options(server.port()).to_string();
+    let port = proxy_without_options(server.port()).to_string();
     let url = server.url().replace(&server.port().to_string(), &port);
     let clients = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
     let guard = acquire(&clients[0], "a").await;
@@ -149,18 +149,18 @@ async fn locks_work_through_a_proxy_that_refuses_options() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_down_is_told_at_once() {
-    let begun = Instant::now();
+async fn unreachable_server_is_reported_immediately() {
+    let start = Instant::now();
     let (kind, message) = open_error("postgres://postgres@127.0.0.1:1/postgres").await;
     assert_eq!(
         (kind, &*message),
         (ErrorKind::Unavailable, "postgres: no connection to 127.0.0.1:1: no server listens there")
     );
-    assert!(begun.elapsed() < Duration::from_secs(1));
+    assert!(start.elapsed() < Duration::from_secs(1));
 }
 
 #[tokio::test]
-async fn a_host_that_never_answers_does_not_delay_the_others() {
+async fn unresponsive_host_does_not_delay_others() {
     let server = PostgresServer::start();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let hosts =
@@ -173,7 +173,7 @@ async fn a_host_that_never_answers_does_not_delay_the_others() {
 }
 
 #[tokio::test]
-async fn a_record_of_a_newer_version_is_left_alone() {
+async fn record_of_newer_version_is_not_modified() {
     let server = PostgresServer::start();
     let write =
         |text: &str| drop(server.query(&format!("UPDATE leasehold.lock SET body = '{text}'")));
@@ -182,61 +182,61 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 }
 
 #[test]
-fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
+fn killed_connections_keep_exclusion_and_leak_no_lock() {
     let server = PostgresServer::start();
-    let kill = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'leasehold'";
-    scenarios::take_turns(&server.url(), || drop(server.query(kill)));
+    let kill_sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'leasehold'";
+    scenarios::take_turns(&server.url(), || drop(server.query(kill_sql)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+async fn holder_and_waiter_survive_server_restart() {
     let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
     scenarios::survive_restart(&server.url(), async || server.restart()).await;
 }
 
 /// Simulates an address that points to a synchronous standby after its promotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_outlives_a_fail_over_that_loses_nothing_and_its_waiter_is_served() {
+async fn holder_and_waiter_survive_lossless_failover() {
     let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
     scenarios::survive_restart(&server.url(), async || server.fail_over()).await;
 }
 
 #[test]
-fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+fn partitioned_holder_detects_loss_before_next_grant() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::isolate_holder(&server.url(), &through(&proxy), &proxy);
+    scenarios::isolate_holder(&server.url(), &proxy_url(&proxy), &proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+async fn lock_survives_lost_renewal_reply() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::lose_reply(&server.url(), &through(&proxy), &proxy).await;
+    scenarios::lose_reply(&server.url(), &proxy_url(&proxy), &proxy).await;
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told() {
+async fn full_disk_is_reported() {
     let server = PostgresServer::start();
-    let fill = "CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+    let fill_sql = "CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
                 CREATE TRIGGER fill BEFORE INSERT ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION fill()";
     scenarios::fill_disk(
         &server.url(),
-        || drop(server.query(fill)),
+        || drop(server.query(fill_sql)),
         || drop(server.query("DROP FUNCTION fill CASCADE")),
     )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
+async fn late_requests_do_not_affect_other_locks() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::miss_deadlines(&through(&proxy), &proxy).await;
+    scenarios::miss_deadlines(&proxy_url(&proxy), &proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
+async fn stalled_commit_leaves_no_lock_behind() {
     let server = PostgresServer::start();
     let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url()).await.unwrap();
@@ -245,14 +245,14 @@ async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
          CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON leasehold.lock DEFERRABLE INITIALLY DEFERRED
          FOR EACH ROW WHEN (NEW.body <> '') EXECUTE FUNCTION stall()",
     );
-    let stalls =
+    let is_stalled =
         || server.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'").len() == 1;
-    scenarios::stall_commit(&server.url(), &through(&proxy), &proxy, stalls).await;
+    scenarios::stall_commit(&server.url(), &proxy_url(&proxy), &proxy, is_stalled).await;
 }
 
 /// The queue entry is written before the statement that fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_that_gives_up_after_an_error_leaves_no_place_behind() {
+async fn failed_waiter_leaves_no_queue_entry() {
     let server = PostgresServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
     let dead = client
@@ -280,13 +280,13 @@ async fn a_waiter_that_gives_up_after_an_error_leaves_no_place_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_has_a_thousand_waiters_at_most() {
+async fn queue_is_limited_to_1000_waiters() {
     let server = PostgresServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
-    let others = "'w ' || lpad(to_hex(n), 32, '0') || E' 1 1 0 600000000 1000 0\\n'";
+    let waiter_sql = "'w ' || lpad(to_hex(n), 32, '0') || E' 1 1 0 600000000 1000 0\\n'";
     let record = format!(
-        "E'1 1\\nh {:032x} 1 1 0 600000000 0 l 0\\n' || string_agg({others}, '')",
+        "E'1 1\\nh {:032x} 1 1 0 600000000 0 l 0\\n' || string_agg({waiter_sql}, '')",
         0xfff_ffff
     );
     let version = server.query(&format!(
@@ -296,13 +296,14 @@ async fn a_queue_has_a_thousand_waiters_at_most() {
     let lock = client.mutex("a").unwrap();
     let waiting = tokio::spawn(async move { lock.acquire().await });
     let waiters = async || client.inspect("a").await.unwrap().waiters.len();
-    let was_there = || server.query("SELECT version FROM leasehold.lock") != version;
-    scenarios::until("the limit is not met", async || was_there() && waiters().await == 1000).await;
+    let was_written = || server.query("SELECT version FROM leasehold.lock") != version;
+    scenarios::until("the limit is not met", async || was_written() && waiters().await == 1000)
+        .await;
     assert!(!waiting.is_finished());
     waiting.abort();
 }
 
-fn both(first: &PostgresServer, second: &PostgresServer) -> String {
+fn two_host_url(first: &PostgresServer, second: &PostgresServer) -> String {
     format!("postgres://postgres@127.0.0.1:{},127.0.0.1:{}/postgres", first.port(), second.port())
 }
 
@@ -312,9 +313,9 @@ fn is_used(server: &PostgresServer) -> bool {
 }
 
 #[tokio::test]
-async fn of_two_servers_that_take_writes_all_clients_use_the_one_that_was_promoted_last() {
+async fn clients_use_most_recently_promoted_primary() {
     let (old, mut new) = (PostgresServer::start(), PostgresServer::start());
-    let url = both(&old, &new);
+    let url = two_host_url(&old, &new);
     for _ in 0..5 {
         Client::connect(&url).await.unwrap();
     }
@@ -327,9 +328,9 @@ async fn of_two_servers_that_take_writes_all_clients_use_the_one_that_was_promot
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_leaves_a_server_that_became_a_replica() {
+async fn client_disconnects_from_demoted_server() {
     let (first, second) = (PostgresServer::start(), PostgresServer::start());
-    let client = Client::connect(&both(&first, &second)).await.unwrap();
+    let client = Client::connect(&two_host_url(&first, &second)).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     first.query("ALTER SYSTEM SET default_transaction_read_only = on");
     first.query("SELECT pg_reload_conf()");
@@ -342,58 +343,58 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
 
 /// The pooler drops notifications and, in this version, prepared statements.
 #[test]
-fn locks_work_through_a_pooler_that_gives_each_transaction_another_connection() {
+fn locks_work_through_transaction_pooler() {
     let server = PostgresServer::start();
     let pooler = Pooler::start(&server);
     scenarios::take_turns(&pooler.url(), || {});
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+async fn frozen_server_loses_hold_in_time_and_recovers() {
     let server = PostgresServer::start();
     scenarios::freeze(&server.url(), |signal| server.signal_all(signal)).await;
 }
 
 #[tokio::test]
-async fn an_error_that_no_version_knows_means_try_again() {
+async fn unknown_error_code_is_retried() {
     let server = PostgresServer::start();
-    let begin = "CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS
+    let create_sql = "CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS
                    $$BEGIN RAISE EXCEPTION 'odd' USING ERRCODE = '25P04'; END$$;
                  CREATE TRIGGER odd BEFORE INSERT OR UPDATE ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION odd()";
     let query = |sql: &str| drop(server.query(sql));
-    let during = (|| query(begin), || query("DROP FUNCTION odd CASCADE"));
+    let during = (|| query(create_sql), || query("DROP FUNCTION odd CASCADE"));
     scenarios::retry_unknown_error(&server.url(), "25P04", during).await;
 }
 
 #[tokio::test]
-async fn a_client_with_one_lock_at_a_time_uses_one_connection() {
+async fn sequential_locks_use_one_connection() {
     let server = PostgresServer::start();
-    let count = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
-    scenarios::use_one_connection(&server.url(), || server.query(count).len()).await;
+    let count_sql = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
+    scenarios::use_one_connection(&server.url(), || server.query(count_sql).len()).await;
 }
 
 #[tokio::test]
-async fn names_that_were_used_once_do_not_stay() {
+async fn unused_records_are_swept() {
     let server = PostgresServer::start();
-    let add = |count| {
-        let rows = |prefix: &str, age: &str| {
+    let add_rows = |count| {
+        let insert_rows = |prefix: &str, age: &str| {
             server.query(&format!(
                 "INSERT INTO leasehold.lock SELECT '{prefix}' || lpad(n::text, 4, '0'), n,
                    NULL, (extract(epoch FROM now()) * 1000000)::int8 - {age}, '' FROM generate_series(1, {count}) AS n"
             ))
         };
-        rows("upload:", "3600000000");
+        insert_rows("upload:", "3600000000");
         // These are in use, and sort before the others.
-        rows("in-use:", "0");
+        insert_rows("in-use:", "0");
     };
     let count = || server.query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'").len();
-    scenarios::sweep_old_names(&server.url(), add, count).await;
+    scenarios::sweep_old_names(&server.url(), add_rows, count).await;
 }
 
 /// A named prepared statement would stay on the pooled connection and break the next client.
 #[cfg(feature = "diagnose")]
 #[tokio::test]
-async fn a_diagnosis_through_a_pooler_harms_nobody_and_sees_what_the_pooler_drops() {
+async fn diagnosis_via_pooler_is_harmless_and_finds_lost_setting() {
     use leasehold::diagnose::{Severity, diagnose};
     let server = PostgresServer::start();
     let pooler = Pooler::start(&server);
@@ -411,28 +412,28 @@ async fn a_diagnosis_through_a_pooler_harms_nobody_and_sees_what_the_pooler_drop
 
 #[cfg(feature = "diagnose")]
 #[tokio::test]
-async fn a_second_schema_with_locks_is_found() {
+async fn diagnosis_finds_second_lock_schema() {
     use leasehold::diagnose::{Finding, Severity, diagnose};
     let server = PostgresServer::start();
-    let schemas = async |options: &str| -> Finding {
+    let schema_finding = async |options: &str| -> Finding {
         let findings = diagnose(&format!("{}{options}", server.url()), None).await.unwrap();
         findings.into_iter().find(|finding| finding.id == "postgres.schema").unwrap()
     };
-    assert_eq!(schemas("").await.severity, Severity::Ok);
+    assert_eq!(schema_finding("").await.severity, Severity::Ok);
 
     Client::connect(&format!("{}?schema=public", server.url())).await.unwrap();
 
-    let found = schemas("?schema=public&lock_schema=leasehold").await;
-    assert_eq!(found.severity, Severity::Warning);
+    let finding = schema_finding("?schema=public&lock_schema=leasehold").await;
+    assert_eq!(finding.severity, Severity::Warning);
     assert_eq!(
-        found.seen,
+        finding.seen,
         "this URL uses the schema leasehold; lock tables are in leasehold, public"
     );
 }
 
 #[cfg(feature = "diagnose")]
 #[tokio::test]
-async fn a_diagnosis_warns_of_a_user_who_may_not_delete() {
+async fn diagnosis_warns_of_missing_delete_permission() {
     use leasehold::diagnose::{Severity, diagnose};
     let server = PostgresServer::start();
     Client::connect(&server.url()).await.unwrap();

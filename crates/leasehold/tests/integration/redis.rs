@@ -20,14 +20,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::{Id, try_id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cycle_without_contention_is_two_requests() {
+async fn uncontended_cycle_takes_two_requests() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
-    for at in 0..100 {
-        let (claim, _) = client.hold(&format!("r{at}")).await;
+    for index in 0..100 {
+        let (claim, _) = client.hold(&format!("r{index}")).await;
         assert_eq!(
-            client.release_with(&format!("r{at}"), claim, true).await.unwrap(),
+            client.release_with(&format!("r{index}"), claim, true).await.unwrap(),
             ReleaseReply::Released
         );
     }
@@ -42,14 +42,14 @@ async fn a_cycle_without_contention_is_two_requests() {
     // The registry is also written once per second.
     let scripts = count(&requests, "evalsha");
     assert!((100..=130).contains(&(scripts + deletes)), "{requests:?}");
-    let is_new = server.query::<String>(&["INFO", "server"]).contains("valkey_version:9");
-    assert_eq!(deletes == 100, is_new);
+    let is_valkey_9 = server.query::<String>(&["INFO", "server"]).contains("valkey_version:9");
+    assert_eq!(deletes == 100, is_valkey_9);
     assert_eq!(count(&requests, "eval"), 0);
     assert!(residue(&server).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_is_handed_on_whatever_its_name_and_prefix() {
+async fn hand_off_works_with_any_name_and_prefix() {
     let server = RedisServer::start();
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url =
@@ -65,14 +65,14 @@ async fn a_lock_is_handed_on_whatever_its_name_and_prefix() {
             assert_eq!(other.release(name, waiter).await.unwrap(), ReleaseReply::Released);
         }
         let keys: Vec<String> = server.query(&["KEYS", "*"]);
-        let left =
+        let leftover =
             keys.iter().filter(|key| !key.contains("\u{1}token") && !key.contains("\u{1}client"));
-        assert_eq!(left.collect::<Vec<_>>(), Vec::<&String>::new(), "{prefix}");
+        assert_eq!(leftover.collect::<Vec<_>>(), Vec::<&String>::new(), "{prefix}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hand_off_is_two_requests_once_contention_was_met() {
+async fn hand_off_takes_two_requests_after_first_contention() {
     let server = RedisServer::start();
     let (mut one, mut other) =
         (Client::open(&server.url()).await, Client::open(&server.url()).await);
@@ -100,29 +100,29 @@ async fn a_hand_off_is_two_requests_once_contention_was_met() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pushed_grant_names_the_last_ask_and_a_later_token() {
+async fn pushed_grant_has_latest_request_number_and_higher_token() {
     let server = RedisServer::start();
     let (first, mut second) =
         (Client::open(&server.url()).await, Client::open(&server.url()).await);
-    let (holder, held) = first.hold("r").await;
-    let (waiter, ask) = second.enqueue("r").await;
+    let (holder, token) = first.hold("r").await;
+    let (waiter, req_no) = second.enqueue("r").await;
     assert!(matches!(
-        second.claim("r", waiter, (ask.0 + 5, true)).await.unwrap(),
+        second.claim("r", waiter, (req_no.0 + 5, true)).await.unwrap(),
         ClaimReply::Queued(_)
     ));
     // A late request changes nothing.
     assert!(matches!(
-        second.claim("r", waiter, (ask.0 + 2, true)).await.unwrap(),
+        second.claim("r", waiter, (req_no.0 + 2, true)).await.unwrap(),
         ClaimReply::Queued(_)
     ));
     first.release("r", holder).await.unwrap();
     let grant = second.recv_grant(waiter).await;
-    assert_eq!(grant.bound, LeaseSpan::FromClaim(leasehold_core::ReqNo(ask.0 + 5)));
-    assert!(grant.token > held);
+    assert_eq!(grant.bound, LeaseSpan::FromClaim(leasehold_core::ReqNo(req_no.0 + 5)));
+    assert!(grant.token > token);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_clients_lock_excludes_and_may_have_no_end() {
+async fn foreign_lock_without_expiry_excludes_claims() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["SET", "leasehold:r", "somebody else"]);
@@ -130,21 +130,21 @@ async fn a_foreign_clients_lock_excludes_and_may_have_no_end() {
     let reply = client.claim("r", claim, (1, false)).await.unwrap();
     let ClaimReply::Busy(contention) = reply else { panic!("{reply:?}") };
     assert_eq!((contention.by, contention.lease_left), (None, None));
-    let shown =
+    let inspection =
         client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
-    assert_eq!(shown.holders[0].foreign.as_deref(), Some("somebody else"));
+    assert_eq!(inspection.holders[0].foreign.as_deref(), Some("somebody else"));
     assert!(matches!(client.claim("r", claim, (2, true)).await.unwrap(), ClaimReply::Queued(_)));
     server.query::<()>(&["DEL", "leasehold:r"]);
     assert!(matches!(client.claim("r", claim, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_polls_a_foreign_holder_between_its_heartbeats() {
+async fn waiter_polls_foreign_holder_between_heartbeats() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     server.query::<()>(&["SET", "leasehold:r", "another library", "PX", "600000"]);
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
-    let scripts = || {
+    let script_calls = || {
         let stats: String = server.query(&["INFO", "commandstats"]);
         let calls = stats.split("cmdstat_evalsha:calls=").nth(1);
         calls.map_or(0, |rest| rest.split(',').next().unwrap().parse::<u128>().unwrap())
@@ -152,10 +152,10 @@ async fn a_waiter_polls_a_foreign_holder_between_its_heartbeats() {
 
     let (started, lock) = (std::time::Instant::now(), client.mutex("r").unwrap());
     let waiter = tokio::spawn(async move { lock.acquire().await });
-    while scripts() < 20 {
+    while script_calls() < 20 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let (calls, waited) = (scripts(), started.elapsed());
+    let (calls, waited) = (script_calls(), started.elapsed());
     server.query::<()>(&["DEL", "leasehold:r"]);
 
     // Heartbeats alone would need more than 30 s for these calls.
@@ -165,7 +165,7 @@ async fn a_waiter_polls_a_foreign_holder_between_its_heartbeats() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_redisson_lock_under_the_same_key_is_named_with_the_way_to_migrate() {
+async fn redisson_lock_is_reported_with_migration_advice() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     server.query::<()>(&["HSET", "leasehold:r", "owner:1", "1"]);
@@ -176,7 +176,7 @@ async fn a_redisson_lock_under_the_same_key_is_named_with_the_way_to_migrate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_clients_lock_is_left_as_it_is_also_if_its_value_has_as_many_digits_as_a_claim() {
+async fn foreign_value_that_resembles_claim_id_is_not_modified() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     // redis-py and node-redlock write 32 hexadecimal digits. They compare before they delete.
@@ -188,9 +188,9 @@ async fn a_foreign_clients_lock_is_left_as_it_is_also_if_its_value_has_as_many_d
         foreign,
         "its owner must be able to release it"
     );
-    let shown =
+    let inspection =
         client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
-    assert_eq!(shown.holders[0].foreign.as_deref(), Some(foreign));
+    assert_eq!(inspection.holders[0].foreign.as_deref(), Some(foreign));
     server.query::<()>(&["DEL", "leasehold:r"]);
     assert!(matches!(client.claim("r", waiter, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
     assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
@@ -198,18 +198,18 @@ async fn a_foreign_clients_lock_is_left_as_it_is_also_if_its_value_has_as_many_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients() {
+async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     let server = RedisServer::start();
     let (client, other) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
-    let first_ask = async |resource: &str| {
+    let contended_claim = async |resource: &str| {
         // After contention on this lock, the client's next claim uses the script immediately.
-        let (met, _) = client.enqueue(resource).await;
-        client.release(resource, met).await.unwrap();
+        let (queued, _) = client.enqueue(resource).await;
+        client.release(resource, queued).await.unwrap();
         server.query::<u64>(&["DEL", &format!("leasehold:{resource}")]);
         client.new_id()
     };
     other.hold("ours").await;
-    let waiter = first_ask("ours").await;
+    let waiter = contended_claim("ours").await;
     let (holder, _) = other.hold("ours").await;
     assert!(matches!(
         client.claim("ours", waiter, (1, true)).await.unwrap(),
@@ -221,17 +221,17 @@ async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients(
     client.release("ours", waiter).await.unwrap();
 
     other.hold("theirs").await;
-    let waiter = first_ask("theirs").await;
+    let waiter = contended_claim("theirs").await;
     for foreign in ["0a1b2c3d4e5f60718293a4b5c6d7e8f9", "anything"] {
         server.query::<()>(&["SET", "leasehold:theirs", foreign]);
-        let asked = client.claim("theirs", waiter, (1, true)).await.unwrap();
-        assert!(matches!(asked, ClaimReply::Queued(_)), "{asked:?}");
+        let reply = client.claim("theirs", waiter, (1, true)).await.unwrap();
+        assert!(matches!(reply, ClaimReply::Queued(_)), "{reply:?}");
         assert_eq!(server.query::<String>(&["GET", "leasehold:theirs"]), foreign);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_whose_value_has_no_plus_is_renewed_and_passed_on_by_its_owner_all_the_same() {
+async fn hold_without_plus_suffix_is_renewed_and_handed_off() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
@@ -247,13 +247,13 @@ async fn a_hold_whose_value_has_no_plus_is_renewed_and_passed_on_by_its_owner_al
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_in_use_by_another_kind_of_key_is_a_config_error() {
+async fn key_of_wrong_type_is_config_error() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["HSET", "leasehold:r", "a", "b"]);
     // A waiter gets this error from its second request, which would queue and is sent at once.
-    for ask in [(1, false), (2, true)] {
-        let error = client.claim("r", client.new_id(), ask).await.unwrap_err();
+    for attempt in [(1, false), (2, true)] {
+        let error = client.claim("r", client.new_id(), attempt).await.unwrap_err();
         assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Config, false), "{error}");
         assert_eq!(error.resource(), Some(&name("r")));
     }
@@ -261,7 +261,7 @@ async fn a_name_in_use_by_another_kind_of_key_is_a_config_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn missing_rights_are_named() {
+async fn acl_error_names_missing_permission() {
     let server = RedisServer::start();
     let cases = [
         ("~other:* &* +@all", 1, &["the keys ~leasehold:*"][..]),
@@ -271,31 +271,31 @@ async fn missing_rights_are_named() {
         ("~* &* +@all -incrby", 2, &["The user executing the script", "the command INCRBY"]),
         ("~* &* +@all -set", 1, &["The user executing the script", "the command SET"]),
     ];
-    for (at, (rights, no, missing)) in cases.into_iter().enumerate() {
-        let user = format!("u{at}");
-        add_user(&server, &user, rights);
+    for (index, (rules, req_no, missing)) in cases.into_iter().enumerate() {
+        let user = format!("u{index}");
+        add_user(&server, &user, rules);
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let error = match Client::try_open(&url).await {
             Err(error) => error,
-            Ok(client) => client.claim("r", client.new_id(), (no, false)).await.unwrap_err(),
+            Ok(client) => client.claim("r", client.new_id(), (req_no, false)).await.unwrap_err(),
         };
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
-        let named = missing.iter().any(|missing| error.to_string().contains(missing));
-        assert!(named, "{error} must name one of {missing:?}");
+        let is_named = missing.iter().any(|missing| error.to_string().contains(missing));
+        assert!(is_named, "{error} must name one of {missing:?}");
         assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 0, "{missing:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_the_right_to_publish_nothing_is_taken_away_at_once() {
+async fn acl_without_publish_prevents_immediate_revocation() {
     let server = RedisServer::start();
     add_user(&server, "app", "~* &* +@all -publish");
     let holder = Client::open(&server.url()).await;
-    let mute = Client::open(&format!("redis://app:secret@127.0.0.1:{}", server.port())).await;
+    let revoker = Client::open(&format!("redis://app:secret@127.0.0.1:{}", server.port())).await;
     let (claim, _) = holder.hold("r").await;
-    let error = mute
+    let error = revoker
         .engine
-        .release(mute.request("r", claim, Operation::Release(ReleaseMode::RevokeNow)))
+        .release(revoker.request("r", claim, Operation::Release(ReleaseMode::RevokeNow)))
         .await
         .unwrap_err();
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Permission, false), "{error}");
@@ -315,16 +315,16 @@ fn has_channel_permissions(server: &RedisServer) -> bool {
 fn add_user(server: &RedisServer, name: &str, rules: &str) {
     let has_channels = has_channel_permissions(server);
     let is_known = |rule: &&str| has_channels || !rule.starts_with('&') && *rule != "resetchannels";
-    let head = ["ACL", "SETUSER", name, "on", ">secret"].into_iter();
-    server.query::<()>(&head.chain(rules.split(' ').filter(is_known)).collect::<Vec<_>>());
+    let command = ["ACL", "SETUSER", name, "on", ">secret"].into_iter();
+    server.query::<()>(&command.chain(rules.split(' ').filter(is_known)).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_documented_rights_are_enough() {
+async fn documented_acl_is_sufficient() {
     let server = RedisServer::start();
-    let rights = "~leasehold:* &leasehold:* -@all +@read +@write +@scripting +@connection +@pubsub +time +info";
+    let rules = "~leasehold:* &leasehold:* -@all +@read +@write +@scripting +@connection +@pubsub +time +info";
     // In Redis 6.2, a new user has all channels.
-    add_user(&server, "app", &format!("resetchannels {rights}"));
+    add_user(&server, "app", &format!("resetchannels {rules}"));
     let url = format!("redis://app:secret@127.0.0.1:{}", server.port());
     let (first, mut second) = (Client::open(&url).await, Client::open(&url).await);
     assert!(second.engine.capabilities().push);
@@ -336,28 +336,28 @@ async fn the_documented_rights_are_enough() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_the_right_to_subscribe_or_publish_asking_finds_the_grant() {
+async fn acl_without_pubsub_falls_back_to_polling() {
     let server = RedisServer::start();
     let users = [("nosub", "-subscribe"), ("nochan", "resetchannels"), ("nopub", "-publish")];
-    for (user, rights) in users {
-        if rights == "resetchannels" && !has_channel_permissions(&server) {
+    for (user, rules) in users {
+        if rules == "resetchannels" && !has_channel_permissions(&server) {
             continue;
         }
-        add_user(&server, user, &format!("~* &* +@all {rights}"));
+        add_user(&server, user, &format!("~* &* +@all {rules}"));
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let (first, second) = (Client::open(&url).await, Client::open(&url).await);
         assert_eq!(second.engine.capabilities().push, user == "nopub");
         let (holder, _) = first.hold("r").await;
-        let (waiter, ask) = second.enqueue("r").await;
+        let (waiter, req_no) = second.enqueue("r").await;
         assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
-        let reply = second.claim("r", waiter, (ask.0 + 1, true)).await.unwrap();
+        let reply = second.claim("r", waiter, (req_no.0 + 1, true)).await.unwrap();
         assert!(matches!(reply, ClaimReply::Granted(_)), "{user}: {reply:?}");
         second.release("r", waiter).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_without_scripts_is_refused_and_one_without_resp3_or_subscriptions_is_not() {
+async fn scripts_are_required_but_resp3_and_subscribe_are_not() {
     let server = RedisServer::start_with(&["--rename-command", "EVALSHA", ""]);
     let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
@@ -375,7 +375,7 @@ async fn a_proxy_without_scripts_is_refused_and_one_without_resp3_or_subscriptio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn existing_connections_can_be_handed_in() {
+async fn caller_can_supply_connections() {
     let server = RedisServer::start();
     let port = server.port();
     let options = RedisOptions::new()
@@ -387,9 +387,9 @@ async fn existing_connections_can_be_handed_in() {
 }
 
 /// A stream that records which tasks write to it.
-struct Noted(tokio::net::TcpStream, Arc<Mutex<HashSet<Option<Id>>>>);
+struct WriteSpy(tokio::net::TcpStream, Arc<Mutex<HashSet<Option<Id>>>>);
 
-impl AsyncRead for Noted {
+impl AsyncRead for WriteSpy {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -399,7 +399,7 @@ impl AsyncRead for Noted {
     }
 }
 
-impl AsyncWrite for Noted {
+impl AsyncWrite for WriteSpy {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -419,14 +419,14 @@ impl AsyncWrite for Noted {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_existing_connection_stays_with_its_task() {
+async fn supplied_connection_is_not_written_by_caller_tasks() {
     let server = RedisServer::start();
     let port = server.port();
     let [tasks, writers]: [Arc<Mutex<HashSet<Option<Id>>>>; 2] = Default::default();
-    let notes = Arc::clone(&writers);
+    let ids = Arc::clone(&writers);
     let connect = move || {
-        let notes = Arc::clone(&notes);
-        async move { Ok(Noted(tokio::net::TcpStream::connect(("127.0.0.1", port)).await?, notes)) }
+        let ids = Arc::clone(&ids);
+        async move { Ok(WriteSpy(tokio::net::TcpStream::connect(("127.0.0.1", port)).await?, ids)) }
     };
     let options = RedisOptions::new().existing_connections(connect);
     let client = Arc::new(Client::open_with("redis://ignored", options).await.unwrap());
@@ -445,7 +445,7 @@ async fn an_existing_connection_stays_with_its_task() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_or_missing_password_is_a_permission_error_without_the_password() {
+async fn bad_password_is_permission_error_and_is_redacted() {
     let server = RedisServer::start_with(&["--requirepass", "right"]);
     let port = server.port();
     for url in [
@@ -463,7 +463,7 @@ async fn a_wrong_or_missing_password_is_a_permission_error_without_the_password(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_is_too_old_is_named_with_its_version() {
+async fn old_server_is_rejected_with_its_version() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -471,8 +471,8 @@ async fn a_server_that_is_too_old_is_named_with_its_version() {
         let mut buffer = [0; 65536];
         let hello = "%2\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n5.0.9\r\n";
         // Send this reply to every request.
-        while let Ok(read @ 1..) = socket.read(&mut buffer) {
-            let requests = buffer[..read].windows(2).filter(|pair| pair == b"\n*").count() + 1;
+        while let Ok(len @ 1..) = socket.read(&mut buffer) {
+            let requests = buffer[..len].windows(2).filter(|pair| pair == b"\n*").count() + 1;
             socket.write_all(hello.repeat(requests).as_bytes()).unwrap();
         }
     });
@@ -482,16 +482,16 @@ async fn a_server_that_is_too_old_is_named_with_its_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_a_cluster_is_refused_before_a_lock_is_taken_there() {
+async fn cluster_node_is_rejected_at_connect() {
     let server = RedisServer::start_with(&["--cluster-enabled", "yes"]);
     let error = Client::try_open(&server.url()).await.err().expect("its scripts would fail");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
-    let told = "is a node of a cluster: write redis+cluster://";
-    assert_eq!(error.to_string(), format!("redis: 127.0.0.1:{} {told}", server.port()));
+    let expected = "is a node of a cluster: write redis+cluster://";
+    assert_eq!(error.to_string(), format!("redis: 127.0.0.1:{} {expected}", server.port()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_there_and_a_wrong_database_are_told_at_connect() {
+async fn closed_port_and_wrong_database_fail_at_connect() {
     let port = free_port();
     let error = Client::try_open(&format!("redis://127.0.0.1:{port}")).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
@@ -508,7 +508,7 @@ async fn nobody_there_and_a_wrong_database_are_told_at_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_eviction_policy_that_endangers_locks_is_warned_of() {
+async fn unsafe_eviction_policy_causes_warning() {
     let server =
         RedisServer::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
     let client = Client::open(&server.url()).await;
@@ -518,7 +518,7 @@ async fn an_eviction_policy_that_endangers_locks_is_warned_of() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_unix_socket_serves_as_well() {
+async fn locks_work_over_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("redis.sock").to_str().unwrap().to_owned();
     let _server = RedisServer::start_with(&["--unixsocket", &path]);
@@ -531,27 +531,27 @@ async fn a_unix_socket_serves_as_well() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longer() {
+async fn only_detached_holds_stay_listed_after_close() {
     let server = RedisServer::start();
     let (first, second) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
     let names = async || {
-        let shown = second.engine.list(second.deadline(Duration::from_secs(10))).await.unwrap();
-        shown
+        let locks = second.engine.list(second.deadline(Duration::from_secs(10))).await.unwrap();
+        locks
             .into_iter()
-            .map(|shown| (shown.resource, shown.holders[0].state, shown.waiters.len()))
+            .map(|lock| (lock.resource, lock.holders[0].state, lock.waiters.len()))
             .collect::<Vec<_>>()
     };
-    let (kept, _) = first.hold("kept").await;
+    let (detached, _) = first.hold("kept").await;
     first.hold("left").await;
-    first.renew_with("kept", kept, true).await.unwrap();
+    first.renew_with("kept", detached, true).await.unwrap();
     assert_eq!(
         names().await[0],
         (name("kept"), ClaimState::Detached, 0),
         "listed before the reply"
     );
-    let until = tokio::time::Instant::now() + Duration::from_secs(20);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while names().await.len() < 2 {
-        assert!(tokio::time::Instant::now() < until);
+        assert!(tokio::time::Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     first.engine.close().await.unwrap();
@@ -567,12 +567,12 @@ async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longe
             .kind(),
         ErrorKind::Unavailable
     );
-    assert_eq!(second.release("kept", kept).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(second.release("kept", detached).await.unwrap(), ReleaseReply::Released);
     assert!(names().await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_that_min_hold_keeps_closed_is_listed_also_after_its_client_has_ended() {
+async fn min_hold_cooldown_stays_listed_after_shutdown() {
     let server = RedisServer::start();
     let connect = async || leasehold::Client::connect(&server.url()).await.unwrap();
     let (first, second) = (connect().await, connect().await);
@@ -592,18 +592,18 @@ async fn a_lock_that_min_hold_keeps_closed_is_listed_also_after_its_client_has_e
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_claims_leave_nothing_once_they_are_released() {
+async fn dropped_claims_leave_no_keys_after_release() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("held").await;
-    for at in 0..200u64 {
+    for index in 0..200u64 {
         for resource in ["held", "free"] {
             let claim = client.new_id();
-            let no = 1 + u32::try_from(at % 2).unwrap();
-            let ask = client.claim(resource, claim, (no, true));
+            let req_no = 1 + u32::try_from(index % 2).unwrap();
+            let reply = client.claim(resource, claim, (req_no, true));
             // Dropped before its first poll, after it, or while in flight.
-            let _ = tokio::time::timeout(Duration::from_micros(at * 3), ask).await;
-            client.release_with(resource, claim, no == 1).await.unwrap();
+            let _ = tokio::time::timeout(Duration::from_micros(index * 3), reply).await;
+            client.release_with(resource, claim, req_no == 1).await.unwrap();
         }
     }
     client.release("held", holder).await.unwrap();
@@ -611,19 +611,19 @@ async fn dropped_claims_leave_nothing_once_they_are_released() {
 }
 
 #[tokio::test]
-async fn a_shutdown_waits_for_no_claim_that_was_dropped() {
+async fn shutdown_does_not_wait_for_dropped_claims() {
     let server = RedisServer::start();
     let holder = leasehold::Client::connect(&server.url()).await.unwrap();
     let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
     // Dropped after the first poll, with the request in flight, or a mix of both.
-    for spans in [[0, 0], [100, 300], [0, 200]] {
+    for delays in [[0, 0], [100, 300], [0, 200]] {
         for resource in ["free", "held"] {
             let client = leasehold::Client::connect(&server.url()).await.unwrap();
-            drop_acquires(&client, resource, spans).await;
-            let begun = std::time::Instant::now();
+            drop_acquires(&client, resource, delays).await;
+            let start = std::time::Instant::now();
             client.shutdown().await;
-            let took = begun.elapsed();
-            assert!(took < Duration::from_millis(1_500), "{resource} {spans:?}: {took:?}");
+            let elapsed = start.elapsed();
+            assert!(elapsed < Duration::from_millis(1_500), "{resource} {delays:?}: {elapsed:?}");
         }
     }
     guard.release().await.unwrap();
@@ -631,20 +631,20 @@ async fn a_shutdown_waits_for_no_claim_that_was_dropped() {
 }
 
 /// Drops twenty acquires. The `delays` after the first poll alternate, and are in microseconds.
-async fn drop_acquires(client: &leasehold::Client, resource: &str, spans: [u64; 2]) {
-    for at in 0..20 {
+async fn drop_acquires(client: &leasehold::Client, resource: &str, delays: [u64; 2]) {
+    for index in 0..20 {
         let lock = client.mutex(resource).unwrap();
         let mut acquire = Box::pin(lock.acquire());
         assert!((&mut acquire).now_or_never().is_none());
-        let span = Duration::from_micros(spans[at % 2]);
-        if !span.is_zero() {
-            let _ = tokio::time::timeout(span, acquire).await;
+        let delay = Duration::from_micros(delays[index % 2]);
+        if !delay.is_zero() {
+            let _ = tokio::time::timeout(delay, acquire).await;
         }
     }
 }
 
 #[test]
-fn a_verb_may_be_polled_without_any_runtime() {
+fn request_can_be_polled_without_runtime() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = runtime.block_on(Client::open(&server.url()));
@@ -692,22 +692,22 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn there_are_never_more_than_two_connections() {
+async fn client_uses_at_most_two_connections() {
     let server = RedisServer::start();
     let mut client = Client::open(&server.url()).await;
     client.hold("r").await;
     let connections = || server.query::<String>(&["CLIENT", "LIST"]).lines().count() - 1;
     assert_eq!(connections(), 2);
-    for at in 0..20 {
+    for index in 0..20 {
         server.query::<u32>(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
         server.query::<u32>(&["CLIENT", "KILL", "TYPE", "pubsub", "SKIPME", "yes"]);
         client.recv_reconnect().await;
         assert!(connections() <= 2);
-        let (claim, _) = client.hold(&format!("r{at}")).await;
-        client.release(&format!("r{at}"), claim).await.unwrap();
+        let (claim, _) = client.hold(&format!("r{index}")).await;
+        client.release(&format!("r{index}"), claim).await.unwrap();
         client.engine.forget(claim);
     }
-    let back = || {
+    let is_bounded = || {
         server
             .query::<String>(&["CLIENT", "LIST"])
             .lines()
@@ -715,16 +715,16 @@ async fn there_are_never_more_than_two_connections() {
             .count()
             <= 2
     };
-    eventually("no connection is leaked", back).await;
+    eventually("no connection is leaked", is_bounded).await;
     drop(client);
     eventually("the last client closes its connections", || connections() == 0).await;
 }
 
 #[test]
-fn the_blocking_face_works_on_the_only_thread_of_a_runtime() {
+fn blocking_api_works_inside_current_thread_runtime() {
     let server = RedisServer::start();
     let url = server.url();
-    let (told, done) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -732,10 +732,10 @@ fn the_blocking_face_works_on_the_only_thread_of_a_runtime() {
             let guard = client.mutex("r").unwrap().acquire().unwrap();
             let released = guard.release().unwrap();
             client.shutdown();
-            told.send(released).unwrap();
+            sender.send(released).unwrap();
         });
     });
-    let released = done
+    let released = receiver
         .recv_timeout(Duration::from_secs(20))
         .expect("it must not wait for the thread that it blocks");
     assert_eq!(released, leasehold::Released::Released);

@@ -10,14 +10,14 @@ use leasehold_testkit::proxy::Proxy;
 use leasehold_wire::Space;
 use std::time::Duration;
 
-const COUNTER: &str = "leasehold:\u{1}token";
+const COUNTER_KEY: &str = "leasehold:\u{1}token";
 
-fn exists(server: &RedisServer, resource: &str) -> bool {
+fn has_keys(server: &RedisServer, resource: &str) -> bool {
     let keys = Space::new(Space::DEFAULT_PREFIX).unwrap().keys(&name(resource));
     server.query::<u32>(&["EXISTS", &keys.lock, &keys.queue, &keys.places]) > 0
 }
 
-fn token(reply: ClaimReply) -> Token {
+fn token_of(reply: ClaimReply) -> Token {
     match reply {
         ClaimReply::Granted(grant) => grant.token,
         other => panic!("must be granted, got {other:?}"),
@@ -32,63 +32,63 @@ async fn is_pending<F: Future + Unpin>(future: &mut F) -> bool {
     .await
 }
 
-const RENEWED: fn() -> Option<LeaseSpan> = || Some(LeaseSpan::FromSend(long_terms().ttl));
+const FULL_LEASE: fn() -> Option<LeaseSpan> = || Some(LeaseSpan::FromSend(long_terms().ttl));
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_release_of_an_abandoned_hold_is_retried_while_the_caller_wants_it() {
+async fn abandoned_hold_release_is_retried_if_callback_agrees() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let owner = leasehold::Client::connect(&server.url()).await.unwrap();
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
-    for retries in [true, false] {
-        let lock = owner.mutex(format!("r{retries}")).unwrap().ttl(Duration::from_secs(600));
+    for retry in [true, false] {
+        let lock = owner.mutex(format!("r{retry}")).unwrap().ttl(Duration::from_secs(600));
         let hold = lock.acquire().await.unwrap().detach().await.unwrap();
-        let claimed = client.claimed(&hold.resource, hold.claim).unwrap();
+        let detached = client.claimed(&hold.resource, hold.claim).unwrap();
         proxy.lose_reply_to(hold.claim.to_string().as_bytes());
         let mut errors = 0;
 
-        let released = claimed.release_abandoned_retrying(Duration::ZERO, |_| {
+        let released = detached.release_abandoned_retrying(Duration::ZERO, |_| {
             errors += 1;
-            retries
+            retry
         });
         let released = released.await.map_err(|error| error.kind());
 
-        let expected = if retries { Ok(Released::Released) } else { Err(ErrorKind::Unavailable) };
+        let expected = if retry { Ok(Released::Released) } else { Err(ErrorKind::Unavailable) };
         assert_eq!((released, errors > 0), (expected, true));
     }
-    assert!(!exists(&server, "rtrue"));
+    assert!(!has_keys(&server, "rtrue"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_a_slow_network_a_short_ttl_breaks_no_connection() {
+async fn short_ttl_on_slow_network_causes_no_reconnect() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     proxy.set_delay(Duration::from_millis(70));
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
-    let before = proxy.connection_count();
+    let connections = proxy.connection_count();
     let held = client.mutex("long").unwrap().ttl(Duration::from_secs(30)).acquire().await.unwrap();
     // A heartbeat of this lock is shorter than a round trip to the server.
     let short = client.mutex("short").unwrap().ttl(Duration::from_millis(400));
     let _ = short.acquire_timeout(Duration::from_secs(3)).await;
     assert_eq!(held.state(), leasehold::GuardState::Held);
-    assert_eq!(proxy.connection_count(), before);
+    assert_eq!(proxy.connection_count(), connections);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself() {
+async fn calls_fail_fast_during_outage_and_client_reconnects() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let mut client = Client::open(&proxy.url()).await;
     client.hold("held").await;
     proxy.reject_connections(true);
     proxy.reset_connections();
-    let (claim, patience) = (client.new_id(), client.deadline(TIMEOUT));
+    let (claim, deadline) = (client.new_id(), client.deadline(TIMEOUT));
     let error = loop {
         let error = client.renew("r", claim).await.unwrap_err();
         if !error.outcome_unknown() {
             break error;
         }
-        assert!(client.deadline(Duration::ZERO) < patience, "the loss must be noticed: {error}");
+        assert!(client.deadline(Duration::ZERO) < deadline, "the loss must be noticed: {error}");
     };
     assert_eq!(
         (error.kind(), error.outcome_unknown()),
@@ -101,24 +101,24 @@ async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself
 }
 
 #[test]
-fn a_release_goes_out_by_the_driver_while_the_callers_runtime_is_blocked() {
+fn driver_sends_release_while_caller_runtime_is_blocked() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
         let deadline = client.deadline(Duration::from_millis(300));
-        let call = Request {
+        let request = Request {
             awaited: true,
             deadline,
             ..client.request("r", claim, Operation::Release(NO_COOLDOWN))
         };
-        let mut release = Box::pin(client.engine.release(call));
+        let mut release = Box::pin(client.engine.release(request));
         assert!(is_pending(&mut release).await);
         // This thread runs the caller's connection, which makes no progress during this wait.
-        let until = std::time::Instant::now() + Duration::from_secs(20);
-        while exists(&server, "r") {
-            assert!(std::time::Instant::now() < until, "the driver must send the release");
+        let give_up_at = std::time::Instant::now() + Duration::from_secs(20);
+        while has_keys(&server, "r") {
+            assert!(std::time::Instant::now() < give_up_at, "the driver must send the release");
             std::thread::sleep(Duration::from_millis(20));
         }
         assert_eq!(release.await.unwrap(), ReleaseReply::Released);
@@ -126,113 +126,113 @@ fn a_release_goes_out_by_the_driver_while_the_callers_runtime_is_blocked() {
 }
 
 #[test]
-fn a_release_whose_caller_went_away_before_it_was_written_goes_out_all_the_same() {
+fn release_dropped_before_write_is_still_sent() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = runtime.block_on(async {
         let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
         let deadline = client.deadline(Duration::from_secs(60));
-        let call = Request {
+        let request = Request {
             awaited: true,
             deadline,
             ..client.request("r", claim, Operation::Release(NO_COOLDOWN))
         };
-        assert!(is_pending(&mut Box::pin(client.engine.release(call))).await);
+        assert!(is_pending(&mut Box::pin(client.engine.release(request))).await);
         client
     });
     // The runtime has stopped, so it never writes the requests that are still in its buffer.
-    let until = std::time::Instant::now() + Duration::from_secs(20);
-    while exists(&server, "r") {
-        assert!(std::time::Instant::now() < until, "the release must be sent");
+    let give_up_at = std::time::Instant::now() + Duration::from_secs(20);
+    while has_keys(&server, "r") {
+        assert!(std::time::Instant::now() < give_up_at, "the release must be sent");
         std::thread::sleep(Duration::from_millis(20));
     }
     drop(client);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scripts_that_the_server_forgot_are_sent_again() {
+async fn flushed_scripts_are_resent() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("r").await;
     server.query::<()>(&["SCRIPT", "FLUSH"]);
-    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), FULL_LEASE());
     server.query::<()>(&["SCRIPT", "FLUSH"]);
     assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_push_with_a_token_below_the_floor_is_no_grant() {
+async fn pushed_grant_with_token_below_floor_is_not_accepted() {
     let server = RedisServer::start();
     let (first, mut second) =
         (Client::open(&server.url()).await, Client::open(&server.url()).await);
-    let (holder, before) = first.hold("r").await;
-    let (waiter, ask) = second.enqueue("r").await;
-    server.query::<()>(&["SET", COUNTER, "5"]);
+    let (holder, old_token) = first.hold("r").await;
+    let (waiter, req_no) = second.enqueue("r").await;
+    server.query::<()>(&["SET", COUNTER_KEY, "5"]);
     first.release("r", holder).await.unwrap();
-    let pick = |event| match event {
+    let filter = |event| match event {
         Event::AskAgain(claim) => Some(claim),
         Event::Granted(grant) => panic!("{grant:?} must not be accepted"),
         _ => None,
     };
-    assert_eq!(second.recv("the hint to retry", pick).await, waiter);
-    assert!(token(second.claim("r", waiter, (ask.0 + 1, true)).await.unwrap()) > before);
+    assert_eq!(second.recv("the hint to retry", filter).await, waiter);
+    assert!(token_of(second.claim("r", waiter, (req_no.0 + 1, true)).await.unwrap()) > old_token);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_the_stores_clock_is_behind_its_tokens_nothing_is_granted_and_nothing_kept() {
+async fn nothing_is_granted_while_store_clock_is_behind_tokens() {
     let server = RedisServer::start();
     let time: Vec<u64> = server.query(&["TIME"]);
-    let ahead = (time[0] + 3600) * 1_000_000;
-    server.query::<()>(&["SET", COUNTER, &ahead.to_string()]);
+    let future_counter = (time[0] + 3600) * 1_000_000;
+    server.query::<()>(&["SET", COUNTER_KEY, &future_counter.to_string()]);
     let client = Client::open(&server.url()).await;
     let (claim, token) = client.hold("r").await;
-    assert!(token.counter() > ahead);
+    assert!(token.counter() > future_counter);
     client.release("r", claim).await.unwrap();
-    server.query::<()>(&["DEL", COUNTER]);
+    server.query::<()>(&["DEL", COUNTER_KEY]);
     let claim = client.new_id();
-    for no in 1..=2 {
-        let error = client.claim("r", claim, (no, true)).await.unwrap_err();
+    for req_no in 1..=2 {
+        let error = client.claim("r", claim, (req_no, true)).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
             "{error}"
         );
         assert!(error.to_string().contains("the store's clock went back by 35"), "{error}");
-        assert!(!exists(&server, "r"));
+        assert!(!has_keys(&server, "r"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_full_memory_nothing_new_is_granted_and_holds_are_renewed_handed_over_and_released() {
+async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
     let server = RedisServer::start_with(&["--maxmemory-policy", "noeviction"]);
     let (first, mut second) =
         (Client::open(&server.url()).await, Client::open(&server.url()).await);
-    let (holder, before) = first.hold("r").await;
+    let (holder, old_token) = first.hold("r").await;
     let (waiter, _) = second.enqueue("r").await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
-    for no in 1..=2 {
-        let error = first.claim("s", first.new_id(), (no, true)).await.unwrap_err();
+    for req_no in 1..=2 {
+        let error = first.claim("s", first.new_id(), (req_no, true)).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
             "{error}"
         );
     }
-    assert!(!exists(&server, "s"));
-    assert_eq!(first.renew("r", holder).await.unwrap().bound(), RENEWED());
+    assert!(!has_keys(&server, "s"));
+    assert_eq!(first.renew("r", holder).await.unwrap().bound(), FULL_LEASE());
     assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
     let grant = second.recv_grant(waiter).await;
-    assert!(grant.token > before);
-    assert_eq!(second.renew("r", waiter).await.unwrap().bound(), RENEWED());
+    assert!(grant.token > old_token);
+    assert_eq!(second.renew("r", waiter).await.unwrap().bound(), FULL_LEASE());
     assert_eq!(second.release("r", waiter).await.unwrap(), ReleaseReply::Released);
-    assert!(!exists(&server, "r"));
+    assert!(!has_keys(&server, "r"));
     // New clients can still connect.
     Client::open(&server.url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_is_unavailable_and_says_why() {
+async fn replica_is_unavailable_with_reason() {
     let server = RedisServer::start();
     let mut client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("r").await;
@@ -255,22 +255,22 @@ async fn a_replica_is_unavailable_and_says_why() {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     server.query::<()>(&["REPLICAOF", "NO", "ONE"]);
     client.recv_reconnect().await;
-    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), FULL_LEASE());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_takes_and_never_answers_is_given_up_in_time() {
+async fn connect_to_frozen_server_times_out() {
     let server = RedisServer::start();
     server.freeze();
-    let before = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert!(before.elapsed() < Duration::from_secs(15));
+    assert!(start.elapsed() < Duration::from_secs(15));
     server.thaw();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_name_that_leads_to_a_new_primary_is_looked_up_again() {
+async fn host_name_is_resolved_again_after_failover() {
     let (old, new) = (RedisServer::start(), RedisServer::start());
     let proxy = Proxy::for_port(old.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
@@ -280,11 +280,11 @@ async fn a_host_name_that_leads_to_a_new_primary_is_looked_up_again() {
     // The old server keeps the client's connections open.
     old.query::<()>(&["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
     let _guard = lock.acquire().await.unwrap();
-    assert!(exists(&new, "a"));
+    assert!(has_keys(&new, "a"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_without_its_replicas_is_unavailable_for_now() {
+async fn server_with_too_few_replicas_is_unavailable() {
     let server = RedisServer::start();
     if server.query::<String>(&["INFO", "server"]).contains("redis_version:6.0.") {
         // It ignores `min-replicas-to-write` in scripts, which `doctor` reports.
@@ -304,7 +304,7 @@ async fn a_server_without_its_replicas_is_unavailable_for_now() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_that_a_proxy_made_up_ends_no_wait_and_no_hold() {
+async fn proxy_generated_reply_aborts_no_wait_or_hold() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
@@ -323,12 +323,12 @@ async fn an_answer_that_a_proxy_made_up_ends_no_wait_and_no_hold() {
         // The client's registry entry also names the claim, and may get the reply instead.
         let released = guard.release().await.map_err(|error| error.kind());
         assert!(matches!(released, Ok(_) | Err(ErrorKind::Unavailable)), "{released:?}");
-        eventually("the release is retried", || !exists(&server, "r")).await;
+        eventually("the release is retried", || !has_keys(&server, "r")).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_that_talks_nonsense_for_a_while_ends_no_wait() {
+async fn invalid_handshake_reply_aborts_no_wait() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
@@ -336,15 +336,15 @@ async fn a_proxy_that_talks_nonsense_for_a_while_ends_no_wait() {
     for reply in ["-upstream failure", "HTTP/1.1 503 Service Unavailable"] {
         proxy.fake_reply_to(b"HELLO", reply);
         proxy.reset_connections();
-        let waiting = lock.clone();
-        let waiting = tokio::spawn(async move { waiting.acquire().await });
+        let waiter = lock.clone();
+        let waiting = tokio::spawn(async move { waiter.acquire().await });
         eventually("it connects again", || proxy.has_faked_reply()).await;
         waiting.await.unwrap().unwrap().release().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_connections_that_died_without_a_word_only_the_first_costs_a_request() {
+async fn silently_dropped_connections_time_out_only_once() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
@@ -353,10 +353,10 @@ async fn of_connections_that_died_without_a_word_only_the_first_costs_a_request(
     proxy.forget_connections();
     assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
     // Until it has reconnected, the client fails fast.
-    let mut waited = std::time::Instant::now();
+    let mut attempt_start = std::time::Instant::now();
     while let Err(error) = lock.try_acquire().await {
-        assert!(waited.elapsed() < Duration::from_millis(500), "{error}");
-        waited = std::time::Instant::now();
+        assert!(attempt_start.elapsed() < Duration::from_millis(500), "{error}");
+        attempt_start = std::time::Instant::now();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -8,15 +8,14 @@ use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::{Duration, Instant};
 
-fn hash_writes(server: &RedisServer) -> u64 {
+fn hset_calls(server: &RedisServer) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
     let calls = stats.lines().find_map(|line| line.strip_prefix("cmdstat_hset:calls="));
     calls.map_or(0, |rest| rest.split(',').next().unwrap().parse().unwrap())
 }
 
 #[tokio::test]
-async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_where_it_was_lost()
-{
+async fn large_registry_is_extended_without_rewrite_and_repaired() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     let lock =
@@ -27,30 +26,30 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
     }
     // On a busy machine a long list may time out. That must not break the connection of the holder.
     let reader = leasehold::Client::connect(&server.url()).await.unwrap();
-    let listed = async || {
+    let count_listed = async || {
         let mut locks = Vec::new();
         until("listing keeps failing", async || reader.list().await.map(|it| locks = it).is_ok())
             .await;
-        locks.iter().filter(|seen| seen.holders[0].about.is_some()).count()
+        locks.iter().filter(|lock| lock.holders[0].about.is_some()).count()
     };
-    let all_listed = async || {
+    let wait_until_listed = async || {
         for _ in 0..120 {
-            if listed().await == 1_200 {
+            if count_listed().await == 1_200 {
                 return;
             }
             assert!(held.iter().all(|guard| guard.check(Duration::ZERO).is_ok()), "a lock is lost");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        panic!("{} of 1200 locks are listed", listed().await);
+        panic!("{} of 1200 locks are listed", count_listed().await);
     };
-    all_listed().await;
+    wait_until_listed().await;
     // A reconnect, as on a busy machine, rewrites the whole registry. An extension never does.
-    let (begun, mut before, mut extensions) = (Instant::now(), hash_writes(&server), 0);
+    let (start, mut previous, mut extensions) = (Instant::now(), hset_calls(&server), 0);
     while extensions < 3 {
-        assert!(begun.elapsed() < Duration::from_secs(120), "no three small writes in a row");
+        assert!(start.elapsed() < Duration::from_secs(120), "no three small writes in a row");
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let now = hash_writes(&server);
-        match now - std::mem::replace(&mut before, now) {
+        let current = hset_calls(&server);
+        match current - std::mem::replace(&mut previous, current) {
             0 => {}
             1..=20 => extensions += 1,
             _ => extensions = 0,
@@ -59,18 +58,18 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
     let registry: Vec<String> = server.query(&["KEYS", "*client:*"]);
     let field = leasehold_wire::registry_field(held[7].claim());
     assert_eq!(server.query::<u64>(&["HDEL", &registry[0], &field]), 1);
-    all_listed().await;
+    wait_until_listed().await;
 }
 
 /// Redis disconnects a subscribed client whose pending replies exceed that limit.
 #[tokio::test]
-async fn a_list_may_be_larger_than_what_a_server_keeps_for_a_subscribed_client() {
+async fn list_may_exceed_pubsub_output_buffer_limit() {
     const LOCKS: u64 = 20_000;
     let limit = ["--client-output-buffer-limit", "pubsub", "1mb", "1mb", "1"];
     let server = RedisServer::start_with(&limit);
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
-    let life = Duration::from_secs(600);
-    let own = ClientRegistry { client: 7, life, about: "{}" };
+    let ttl = Duration::from_secs(600);
+    let client_entry = ClientRegistry { client: 7, life: ttl, about: "{}" };
     let change = |serial| Change {
         claim: ClaimId::new(7, serial),
         age: Duration::ZERO,
@@ -84,8 +83,8 @@ async fn a_list_may_be_larger_than_what_a_server_keeps_for_a_subscribed_client()
         locks.set(space.keys(resource).lock, format!("{claim}+")).ignore();
     }
     locks.query::<()>(&mut server.connection()).unwrap();
-    for some in changes.chunks(1_000) {
-        call_script(&server, &registry(&space, own, &[], some));
+    for chunk in changes.chunks(1_000) {
+        call_script(&server, &registry(&space, client_entry, &[], chunk));
     }
 
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
@@ -96,29 +95,29 @@ async fn a_list_may_be_larger_than_what_a_server_keeps_for_a_subscribed_client()
 }
 
 #[test]
-fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
+fn registry_expires_with_its_longest_ttl() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
-    let (brief, long) = (Duration::from_millis(400), Duration::from_secs(3600));
-    let hold = |client, life| Detach {
+    let (short, long) = (Duration::from_millis(400), Duration::from_secs(3600));
+    let hold = |client, ttl| Detach {
         claim: ClaimId::new(client, 7),
-        life,
+        life: ttl,
         token: None,
         resource: name("r"),
     };
     let write = |client| {
-        let client = ClientRegistry { client, life: brief, about: "{}" };
+        let client = ClientRegistry { client, life: short, about: "{}" };
         call_script(&server, &registry(&space, client, &[], &[]));
     };
-    let left = |key: &str| server.query::<i64>(&["PTTL", key]);
+    let pttl = |key: &str| server.query::<i64>(&["PTTL", key]);
     for client in 1..=2 {
         write(client);
-        call_script(&server, &detach(&space, &hold(client, brief)));
+        call_script(&server, &detach(&space, &hold(client, short)));
     }
-    assert!((1..=400).contains(&left(&space.clients())), "{}", left(&space.clients()));
-    let patience = Instant::now() + Duration::from_secs(20);
+    assert!((1..=400).contains(&pttl(&space.clients())), "{}", pttl(&space.clients()));
+    let deadline = Instant::now() + Duration::from_secs(20);
     while !server.keys().is_empty() {
-        assert!(Instant::now() < patience, "{:?}", server.keys());
+        assert!(Instant::now() < deadline, "{:?}", server.keys());
         std::thread::sleep(Duration::from_millis(10));
     }
     // A set without an expiry, from an older version, gets one. A longer expiry is never shortened.
@@ -126,11 +125,11 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
     call_script(&server, &detach(&space, &hold(1, long)));
     write(1);
     write(2);
-    call_script(&server, &detach(&space, &hold(2, brief)));
+    call_script(&server, &detach(&space, &hold(2, short)));
     for key in [space.clients(), space.client(1)] {
-        assert!((3_500_000..=3_600_000).contains(&left(&key)), "{key:?} {}", left(&key));
+        assert!((3_500_000..=3_600_000).contains(&pttl(&key)), "{key:?} {}", pttl(&key));
     }
-    std::thread::sleep(brief * 2);
+    std::thread::sleep(short * 2);
     write(3);
     let clients: Vec<String> = server.query(&["ZRANGE", &space.clients(), "0", "-1"]);
     // These two are alive, although client 1 has since written a shorter TTL.
@@ -138,20 +137,20 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
 }
 
 #[tokio::test]
-async fn a_registry_forgets_cooldowns_and_detached_holds_that_have_ended_and_no_others() {
+async fn registry_drops_only_expired_cooldowns_and_detached_holds() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     let other = leasehold::Client::connect(&server.url()).await.unwrap();
-    let (brief, long) = (Duration::from_secs(2), Duration::from_secs(600));
+    let (short, long) = (Duration::from_secs(2), Duration::from_secs(600));
     let held = client.mutex("held").unwrap().ttl(long).acquire().await.unwrap();
     for lock in [client.mutex("renewed:1"), client.semaphore("renewed:2", 2)] {
-        let detached = lock.unwrap().ttl(brief).acquire().await.unwrap().detach().await.unwrap();
+        let detached = lock.unwrap().ttl(short).acquire().await.unwrap().detach().await.unwrap();
         other.claimed(&detached.resource, detached.claim).unwrap().renew(long).await.unwrap();
     }
-    for at in 0..20 {
-        let cooldown = client.mutex(format!("cooldown:{at}")).unwrap().min_hold(brief);
+    for i in 0..20 {
+        let cooldown = client.mutex(format!("cooldown:{i}")).unwrap().min_hold(short);
         cooldown.acquire().await.unwrap().release().await.unwrap();
-        let detached = client.semaphore(format!("detached:{at}"), 1 + at % 2).unwrap().ttl(brief);
+        let detached = client.semaphore(format!("detached:{i}"), 1 + i % 2).unwrap().ttl(short);
         detached.acquire().await.unwrap().detach().await.unwrap();
     }
     let registry = Space::new(Space::DEFAULT_PREFIX).unwrap();
@@ -168,7 +167,7 @@ async fn a_registry_forgets_cooldowns_and_detached_holds_that_have_ended_and_no_
 }
 
 #[tokio::test]
-async fn a_client_that_holds_nothing_reports_each_hold_also_of_its_local_queue() {
+async fn usage_report_includes_released_local_queue_holds() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     let lock = client.mutex("hot").unwrap();
@@ -193,11 +192,11 @@ async fn a_client_that_holds_nothing_reports_each_hold_also_of_its_local_queue()
 async fn a_client_of_an_earlier_version_has_no_report() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
-    let about = r#"{"host":"h","pid":1,"program":"earlier"}"#;
-    let earlier = ClientRegistry { client: 7, life: Duration::from_secs(600), about };
+    let info = r#"{"host":"h","pid":1,"program":"earlier"}"#;
+    let old_client = ClientRegistry { client: 7, life: Duration::from_secs(600), about: info };
     let (claim, age, state) = (ClaimId::new(7, 1), Duration::ZERO, HoldState::Held);
     let hold = Change { claim, age, state, token: None, resource: name("hot") };
-    call_script(&server, &registry(&space, earlier, &[], &[hold]));
+    call_script(&server, &registry(&space, old_client, &[], &[hold]));
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
 
     let usage = client.survey().await.unwrap().usage.unwrap();
@@ -207,13 +206,13 @@ async fn a_client_of_an_earlier_version_has_no_report() {
 
 /// Follows a free lock for 3 s, until it gets a holder. Returns how often the follower read the
 /// lock and requested tracking in those 3 s.
-async fn follow(server: &RedisServer) -> (u64, u64) {
+async fn count_follower_requests(server: &RedisServer) -> (u64, u64) {
     let follower = leasehold::Client::connect(&server.url()).await.unwrap();
-    let seen = follower.inspect("a").await.unwrap();
+    let inspection = follower.inspect("a").await.unwrap();
     // This opens the connection for tracking, whose handshake calls scripts too.
     follower.list().await.unwrap();
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
-    let mut changed = std::pin::pin!(follower.changed("a", &seen));
+    let mut changed = std::pin::pin!(follower.changed("a", &inspection));
     assert!(tokio::time::timeout(Duration::from_secs(3), &mut changed).await.is_err());
     let requests = call_counts(server);
 
@@ -224,18 +223,18 @@ async fn follow(server: &RedisServer) -> (u64, u64) {
 }
 
 #[tokio::test]
-async fn a_follower_does_not_poll_while_the_server_tracks_the_lock() {
-    let (reads, _) = follow(&RedisServer::start()).await;
+async fn follower_does_not_poll_while_server_tracks_lock() {
+    let (reads, _) = count_follower_requests(&RedisServer::start()).await;
 
     assert!(reads <= 4, "{reads}");
 }
 
 #[tokio::test]
-async fn a_follower_without_the_permission_to_track_polls_ever_more_rarely() {
+async fn follower_polls_with_backoff_if_tracking_is_denied() {
     let server = RedisServer::start();
     server.query::<()>(&["ACL", "SETUSER", "default", "-client"]);
 
-    let (reads, subscriptions) = follow(&server).await;
+    let (reads, subscriptions) = count_follower_requests(&server).await;
 
     assert!(reads <= 25 && subscriptions <= 1, "{reads} reads, {subscriptions} subscriptions");
 }

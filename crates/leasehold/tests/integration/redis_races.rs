@@ -14,17 +14,17 @@ use tokio::runtime::{Builder, Runtime};
 /// Longer than any test, so that only a release frees these locks.
 const LONG_TTL: Duration = Duration::from_secs(600);
 
-const URL: &str = "LEASEHOLD_TEST_URL";
+const URL_VAR: &str = "LEASEHOLD_TEST_URL";
 
-fn one_thread() -> Runtime {
+fn new_runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
 /// Waits until the server has no lock keys.
-fn nothing_left_within(server: &RedisServer, patience: Duration) {
-    let until = Instant::now() + patience;
+fn assert_clean_within(server: &RedisServer, limit: Duration) {
+    let deadline = Instant::now() + limit;
     while !residue(server).is_empty() {
-        assert!(Instant::now() < until, "after {patience:?} there is still {:?}", residue(server));
+        assert!(Instant::now() < deadline, "after {limit:?} there is still {:?}", residue(server));
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -32,13 +32,13 @@ fn nothing_left_within(server: &RedisServer, patience: Duration) {
 /// Runs only in the process that the next test starts.
 #[test]
 #[ignore = "the entry point of a child process"]
-fn a_process_that_drops_everything_at_its_end() {
-    let Ok(url) = std::env::var(URL) else { return };
-    one_thread().block_on(async {
+fn child_drops_everything_and_exits() {
+    let Ok(url) = std::env::var(URL_VAR) else { return };
+    new_runtime().block_on(async {
         let client = Client::connect(&url).await.unwrap();
         let guard = client.mutex("held").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
-        let waits = client.mutex("wanted").unwrap().ttl(LONG_TTL);
-        let _ = tokio::time::timeout(Duration::ZERO, waits.acquire()).await;
+        let waiter_lock = client.mutex("wanted").unwrap().ttl(LONG_TTL);
+        let _ = tokio::time::timeout(Duration::ZERO, waiter_lock.acquire()).await;
         drop(guard);
         drop(client);
     });
@@ -46,36 +46,36 @@ fn a_process_that_drops_everything_at_its_end() {
 }
 
 #[test]
-fn a_guard_dropped_as_the_last_act_of_a_process_frees_its_lock() {
+fn guard_dropped_just_before_exit_frees_lock() {
     let server = RedisServer::start();
     for _ in 0..5 {
         let mut process = Command::new(std::env::current_exe().unwrap());
         process
-            .args(child::arguments(module_path!(), "a_process_that_drops_everything_at_its_end"))
-            .env(URL, server.url());
+            .args(child::arguments(module_path!(), "child_drops_everything_and_exits"))
+            .env(URL_VAR, server.url());
         assert!(process.output().unwrap().status.success());
-        nothing_left_within(&server, Duration::from_secs(1));
+        assert_clean_within(&server, Duration::from_secs(1));
     }
 }
 
 #[test]
-fn a_waiter_on_another_runtime_keeps_its_place_while_the_first_is_blocked() {
+fn waiter_keeps_position_while_connecting_runtime_is_idle() {
     let server = RedisServer::start();
-    let (home, other) = (one_thread(), one_thread());
-    let client = home.block_on(Client::connect(&server.url())).unwrap();
-    let rival = other.block_on(Client::connect(&server.url())).unwrap();
-    let beat = Duration::from_millis(500);
-    let lock = |client: &Client| client.mutex("a").unwrap().ttl(beat * 4);
-    let held = other.block_on(lock(&rival).acquire()).unwrap();
-    let waits = lock(&client);
+    let (idle, active) = (new_runtime(), new_runtime());
+    let client = idle.block_on(Client::connect(&server.url())).unwrap();
+    let contender = active.block_on(Client::connect(&server.url())).unwrap();
+    let heartbeat = Duration::from_millis(500);
+    let lock = |client: &Client| client.mutex("a").unwrap().ttl(heartbeat * 4);
+    let held = active.block_on(lock(&contender).acquire()).unwrap();
+    let waiter_lock = lock(&client);
     // The runtime that connected does not run from here on.
-    let order = other.block_on(async {
-        let first = tokio::spawn(async move { waits.acquire().await.unwrap() });
-        tokio::time::sleep(beat / 2).await;
-        let behind = lock(&rival).local_queue(false);
-        let second = tokio::spawn(async move { behind.acquire().await.unwrap() });
-        tokio::time::sleep(beat * 4).await;
-        let waiters = rival.inspect("a").await.unwrap().waiters;
+    let order = active.block_on(async {
+        let first = tokio::spawn(async move { waiter_lock.acquire().await.unwrap() });
+        tokio::time::sleep(heartbeat / 2).await;
+        let later_lock = lock(&contender).local_queue(false);
+        let second = tokio::spawn(async move { later_lock.acquire().await.unwrap() });
+        tokio::time::sleep(heartbeat * 4).await;
+        let waiters = contender.inspect("a").await.unwrap().waiters;
         held.release().await.unwrap();
         let first = first.await.unwrap();
         assert!(!second.is_finished(), "the second waiter queued later");
@@ -88,52 +88,52 @@ fn a_waiter_on_another_runtime_keeps_its_place_while_the_first_is_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_acquires_leave_no_lock_while_the_server_forgets_its_scripts() {
+async fn dropped_acquires_leak_no_lock_during_script_flushes() {
     let server = RedisServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let url = server.url();
-    let flushes = thread::spawn(move || {
+    let flusher = thread::spawn(move || {
         let mut connection = redis::Client::open(url).unwrap().get_connection().unwrap();
         while stopped.try_recv().is_err() {
             redis::cmd("SCRIPT").arg("FLUSH").exec(&mut connection).unwrap();
         }
     });
-    let acquires = (0..200_u64).map(|at| {
+    let acquires = (0..200_u64).map(|i| {
         // Some tasks have their own claim, and others wait in the local queue.
         let lock =
-            client.mutex(format!("r{}", at % 70)).unwrap().ttl(LONG_TTL).local_queue(at % 3 == 0);
-        let patience = Duration::from_micros(at.wrapping_mul(0x9e37_79b9) % 4_000);
-        async move { drop(tokio::time::timeout(patience, lock.acquire()).await) }
+            client.mutex(format!("r{}", i % 70)).unwrap().ttl(LONG_TTL).local_queue(i % 3 == 0);
+        let limit = Duration::from_micros(i.wrapping_mul(0x9e37_79b9) % 4_000);
+        async move { drop(tokio::time::timeout(limit, lock.acquire()).await) }
     });
     join_all(acquires).await;
-    let began = Instant::now();
+    let start = Instant::now();
     tokio::task::spawn_blocking(move || {
-        nothing_left_within(&server, Duration::from_secs(2).saturating_sub(began.elapsed()));
+        assert_clean_within(&server, Duration::from_secs(2).saturating_sub(start.elapsed()));
         stop.send(()).unwrap();
-        flushes.join().unwrap();
+        flusher.join().unwrap();
     })
     .await
     .unwrap();
 }
 
 #[test]
-fn no_claim_of_a_runtime_that_was_blocked_is_left_after_it_wakes_up() {
+fn blocked_runtime_leaks_no_claim_after_resuming() {
     let server = RedisServer::start();
     // Shorter and longer than the request timeout of these locks.
-    for blocked in [Duration::from_millis(700), Duration::from_millis(2_600)] {
-        one_thread().block_on(async {
+    for block_time in [Duration::from_millis(700), Duration::from_millis(2_600)] {
+        new_runtime().block_on(async {
             let client = Client::connect(&server.url()).await.unwrap();
-            let acquires = (0..20).map(|at| {
-                let lock = client.mutex(format!("r{at}")).unwrap().ttl(LONG_TTL);
+            let acquires = (0..20).map(|i| {
+                let lock = client.mutex(format!("r{i}")).unwrap().ttl(LONG_TTL);
                 async move { drop(lock.acquire_timeout(Duration::from_millis(100)).await) }
             });
             // Only the first request is sent immediately. The rest wait for the connection's task.
             let mut acquires = Box::pin(join_all(acquires));
             assert!((&mut acquires).now_or_never().is_none());
-            thread::sleep(blocked);
+            thread::sleep(block_time);
             acquires.await;
-            nothing_left_within(&server, Duration::from_secs(2));
+            assert_clean_within(&server, Duration::from_secs(2));
         });
     }
 }

@@ -47,7 +47,7 @@ async fn assert_hand_offs(url: &str, name: &str) {
 }
 
 #[tokio::test]
-async fn a_sharded_endpoint_names_a_url_that_works() {
+async fn sharded_endpoint_error_suggests_working_url() {
     for restriction in SHARDED {
         let service = RedisService::start(restriction);
 
@@ -65,7 +65,7 @@ async fn a_sharded_endpoint_names_a_url_that_works() {
 }
 
 #[tokio::test]
-async fn a_stale_counter_does_not_hide_a_second_shard() {
+async fn stale_counter_does_not_hide_second_shard() {
     let service = RedisService::start(SHARDED[0]);
     for shard in &service.shards {
         shard.query::<()>(&["SET", "leasehold:\u{1}token", "1700000000000000"]);
@@ -77,7 +77,7 @@ async fn a_stale_counter_does_not_hide_a_second_shard() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_ignores_hash_tags_is_rejected() {
+async fn proxy_that_ignores_hash_tags_is_rejected() {
     let service = RedisService::start(Restriction::FirstKeyRouting { has_hash_tags: false });
 
     let (_, message) = open_error(&format!("{}?prefix={{app}}:", service.url())).await;
@@ -86,7 +86,7 @@ async fn a_proxy_that_ignores_hash_tags_is_rejected() {
 }
 
 #[tokio::test]
-async fn an_acl_for_certain_locks_needs_no_probe_keys() {
+async fn per_lock_acl_needs_no_probe_keys() {
     let server = RedisServer::start();
     let keys = ["job", "\u{1}token", "\u{1}queue:job", "\u{1}places:job"];
     server.query::<()>(&["ACL", "SETUSER", "app", "on", ">pw", "+@all"]);
@@ -100,7 +100,7 @@ async fn an_acl_for_certain_locks_needs_no_probe_keys() {
 }
 
 #[test]
-fn the_probes_add_no_round_trip() {
+fn probes_add_no_round_trip() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
 
@@ -119,7 +119,7 @@ async fn waiters_poll_where_scripts_cannot_publish() {
 }
 
 #[tokio::test]
-async fn an_unannounced_immediate_release_changes_nothing() {
+async fn immediate_revocation_without_publish_has_no_effect() {
     let service = RedisService::start(Restriction::NotInScripts("PUBLISH"));
     let client = Client::connect(&service.url()).await.unwrap();
     let holder = acquire(&client, "a").await;
@@ -134,7 +134,7 @@ async fn an_unannounced_immediate_release_changes_nothing() {
 }
 
 #[tokio::test]
-async fn an_unknown_error_is_shown_in_the_server_s_words() {
+async fn unknown_error_quotes_server_message() {
     let service = RedisService::start(Restriction::NotInScripts("TIME"));
 
     let (_, message) = open_error(&service.url()).await;
@@ -143,7 +143,7 @@ async fn an_unknown_error_is_shown_in_the_server_s_words() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_closes_on_hello_is_named() {
+async fn proxy_that_closes_on_hello_is_identified() {
     let service = RedisService::start(Restriction::ClosesOnKeyless);
 
     let (kind, message) = open_error(&service.url()).await;
@@ -153,7 +153,7 @@ async fn a_proxy_that_closes_on_hello_is_named() {
 }
 
 #[tokio::test]
-async fn a_proxy_may_want_auth_before_hello() {
+async fn proxy_may_require_auth_before_hello() {
     let server = RedisServer::start_with(&["--requirepass", "pw"]);
     let proxy = Proxy::for_port(server.port());
     proxy.fake_reply_to(b"HELLO", "-NOAUTH Authentication required.");
@@ -174,10 +174,10 @@ async fn every_script_runs_on_lua_5_4() {
         let client = Client::connect(&url).await.unwrap();
         let lock = client.mutex("b").unwrap().ttl(TIMEOUT).lock_delay(Duration::from_secs(1));
         let detached = lock.acquire().await.unwrap().detach().await.unwrap();
-        let claimed = client.claimed("b", detached.claim).unwrap();
-        assert!(claimed.renew(TIMEOUT).await.unwrap().is_some());
+        let hold = client.claimed("b", detached.claim).unwrap();
+        assert!(hold.renew(TIMEOUT).await.unwrap().is_some());
         assert_eq!(client.list().await.unwrap().len(), 1);
-        assert_eq!(claimed.release_abandoned(TIMEOUT).await.unwrap(), Released::Released);
+        assert_eq!(hold.release_abandoned(TIMEOUT).await.unwrap(), Released::Released);
         assert!(client.reopen("b").await.unwrap());
         client.shutdown().await;
     }
@@ -203,6 +203,6 @@ async fn lua_5_4_compares_request_numbers_as_numbers() {
     first.release("a", holder).await.unwrap();
 
     assert_eq!(second.recv_grant(waiter).await.bound, LeaseSpan::FromClaim(ReqNo(10)));
-    let again = second.claim("a", waiter, (11, true)).await.unwrap();
-    assert!(matches!(again, ClaimReply::Granted(_)), "{again:?}");
+    let reply = second.claim("a", waiter, (11, true)).await.unwrap();
+    assert!(matches!(reply, ClaimReply::Granted(_)), "{reply:?}");
 }

@@ -13,24 +13,24 @@ use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(1);
 /// Limits the leases that a restarted server may have lost, so that its quarantine is short.
-const SHORT: &str = "?max_ttl=1500ms";
+const SHORT_MAX_TTL: &str = "?max_ttl=1500ms";
 
 async fn connect(servers: &Servers) -> Client {
-    connect_to(&servers.url(SHORT)).await
+    connect_retrying(&servers.url(SHORT_MAX_TTL)).await
 }
 
 /// With the default `max_ttl`, a restarted server does not vote before the test is over.
-async fn connect_for_long(servers: &Servers) -> Client {
-    connect_to(&servers.url("")).await
+async fn connect_default(servers: &Servers) -> Client {
+    connect_retrying(&servers.url("")).await
 }
 
 /// On a busy machine a server may reply too late, and creating a quorum needs all of them.
-async fn connect_to(url: &str) -> Client {
-    let begun = Instant::now();
+async fn connect_retrying(url: &str) -> Client {
+    let start = Instant::now();
     loop {
         match Client::connect(url).await {
             Ok(client) => return client,
-            Err(error) => assert!(begun.elapsed() < Duration::from_secs(60), "{error}"),
+            Err(error) => assert!(start.elapsed() < Duration::from_secs(60), "{error}"),
         }
     }
 }
@@ -39,42 +39,42 @@ fn lock(client: &Client) -> Mutex {
     client.mutex("a").unwrap().ttl(TTL)
 }
 
-async fn refused(url: &str) -> Error {
-    let begun = Instant::now();
+async fn connect_error(url: &str) -> Error {
+    let start = Instant::now();
     let error = Client::connect(url).await.unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(5), "{error} took {:?}", begun.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(5), "{error} took {:?}", start.elapsed());
     error
 }
 
 #[tokio::test]
-async fn a_lock_is_granted_refused_to_a_rival_and_released() {
+async fn lock_excludes_contender_until_released() {
     let servers = Servers::start(3);
-    let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
+    let (one, two) = (connect_default(&servers).await, connect_default(&servers).await);
     let (one, two) = (one.mutex("a").unwrap(), two.mutex("a").unwrap());
 
     let guard = one.try_acquire().await.unwrap().expect("the lock is free");
     assert!(two.try_acquire().await.unwrap().is_none());
-    let first = guard.token();
+    let first_token = guard.token();
     assert_eq!(guard.release().await.unwrap(), Released::Released);
 
     let next = two.acquire().await.unwrap();
-    assert!(next.token() > first);
+    assert!(next.token() > first_token);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_several_clients_that_try_at_once_exactly_one_gets_the_lock() {
+async fn exactly_one_concurrent_try_acquire_succeeds() {
     let servers = Servers::start(3);
     let mut clients = Vec::new();
     for _ in 0..6 {
-        clients.push(connect_for_long(&servers).await);
+        clients.push(connect_default(&servers).await);
     }
     for round in 0..20 {
         let name = format!("job:{round}");
-        let tries = clients.iter().map(|client| {
+        let attempts = clients.iter().map(|client| {
             let lock = client.mutex(&name).unwrap();
             tokio::spawn(async move { lock.try_acquire().await.unwrap() })
         });
-        let guards = futures_util::future::join_all(tries.collect::<Vec<_>>()).await;
+        let guards = futures_util::future::join_all(attempts.collect::<Vec<_>>()).await;
         let held = guards.iter().filter(|guard| guard.as_ref().unwrap().is_some()).count();
         assert_eq!(held, 1, "in round {round}");
     }
@@ -82,20 +82,20 @@ async fn of_several_clients_that_try_at_once_exactly_one_gets_the_lock() {
 
 /// The simulator covers three servers.
 #[tokio::test]
-async fn a_minority_that_is_killed_or_frozen_changes_nothing() {
+async fn killed_or_frozen_minority_has_no_effect() {
     // Long enough for a busy machine.
     let ttl = Duration::from_secs(4);
     let mut servers = Servers::start(5);
-    let client = connect_for_long(&servers).await;
+    let client = connect_default(&servers).await;
     let lock = client.mutex("a").unwrap().ttl(ttl);
-    let before = lock.acquire().await.unwrap();
+    let first = lock.acquire().await.unwrap();
     servers.0[3].kill();
     servers.0[4].freeze();
     tokio::time::sleep(ttl * 5 / 4).await;
-    assert_eq!(before.state(), GuardState::Held, "renewals succeed with two of five servers down");
-    assert_eq!(before.release().await.unwrap(), Released::Released);
+    assert_eq!(first.state(), GuardState::Held, "renewals succeed with two of five servers down");
+    assert_eq!(first.release().await.unwrap(), Released::Released);
 
-    let late = connect_for_long(&servers).await;
+    let late = connect_default(&servers).await;
     let guard =
         late.mutex("a").unwrap().try_acquire().await.unwrap().expect("the others are a majority");
     assert!(lock.try_acquire().await.unwrap().is_none());
@@ -104,12 +104,12 @@ async fn a_minority_that_is_killed_or_frozen_changes_nothing() {
 }
 
 #[tokio::test]
-async fn waiters_are_served_though_any_of_the_servers_cannot_write() {
-    for full in 0..3 {
+async fn waiter_is_granted_if_any_one_server_cannot_write() {
+    for full_server in 0..3 {
         let servers = Servers::start(3);
-        let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
+        let (one, two) = (connect_default(&servers).await, connect_default(&servers).await);
         let holder = one.mutex("a").unwrap().acquire().await.unwrap();
-        servers.0[full].query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+        servers.0[full_server].query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
         let waiter = two.mutex("a").unwrap();
         let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
         tokio::time::sleep(TTL / 4).await;
@@ -120,15 +120,15 @@ async fn waiters_are_served_though_any_of_the_servers_cannot_write() {
 }
 
 /// Returns the index of the server that has the lock's queue, if there are waiters.
-fn queue_of(servers: &Servers, name: &str) -> Option<usize> {
-    let gate = format!("leasehold:\u{1}gate:{name}");
-    servers.0.iter().position(|server| server.query::<u32>(&["EXISTS", &gate]) == 1)
+fn queue_server(servers: &Servers, name: &str) -> Option<usize> {
+    let gate_key = format!("leasehold:\u{1}gate:{name}");
+    servers.0.iter().position(|server| server.query::<u32>(&["EXISTS", &gate_key]) == 1)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_waiter_is_told_though_the_server_of_the_queue_does_not_vote() {
+async fn waiter_is_notified_if_queue_server_does_not_vote() {
     let mut servers = Servers::start(3);
-    let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
+    let (one, two) = (connect_default(&servers).await, connect_default(&servers).await);
     servers.0[0].kill();
     servers.0[0].restart();
     let mut hand_offs = Vec::new();
@@ -137,12 +137,12 @@ async fn the_next_waiter_is_told_though_the_server_of_the_queue_does_not_vote() 
         let holder = one.mutex(&name).unwrap().acquire().await.unwrap();
         let waiter = two.mutex(&name).unwrap();
         let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
-        eventually("it waits", || queue_of(&servers, &name).is_some()).await;
-        let counts = queue_of(&servers, &name) == Some(0);
-        let begun = Instant::now();
+        eventually("it waits", || queue_server(&servers, &name).is_some()).await;
+        let is_relevant = queue_server(&servers, &name) == Some(0);
+        let start = Instant::now();
         holder.release().await.unwrap();
         waiting.await.unwrap().release().await.unwrap();
-        hand_offs.extend(counts.then(|| begun.elapsed()));
+        hand_offs.extend(is_relevant.then(|| start.elapsed()));
         if hand_offs.len() == 5 {
             break;
         }
@@ -152,15 +152,15 @@ async fn the_next_waiter_is_told_though_the_server_of_the_queue_does_not_vote() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_whose_server_is_free_does_not_hurry_while_the_others_are_held() {
+async fn waiter_does_not_spin_if_only_queue_server_is_free() {
     let servers = Servers::start(3);
-    let holder = connect_for_long(&servers).await.mutex("a").unwrap().acquire().await.unwrap();
-    let waiter = connect_for_long(&servers).await.mutex("a").unwrap();
+    let holder = connect_default(&servers).await.mutex("a").unwrap().acquire().await.unwrap();
+    let waiter = connect_default(&servers).await.mutex("a").unwrap();
     let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
-    eventually("it waits", || queue_of(&servers, "a").is_some()).await;
-    let at = queue_of(&servers, "a").unwrap();
-    servers.0[at].query::<()>(&["DEL", "leasehold:a"]);
-    let other = &servers.0[(at + 1) % 3];
+    eventually("it waits", || queue_server(&servers, "a").is_some()).await;
+    let index = queue_server(&servers, "a").unwrap();
+    servers.0[index].query::<()>(&["DEL", "leasehold:a"]);
+    let other = &servers.0[(index + 1) % 3];
     let before = count(&call_counts(other), "evalsha");
     tokio::time::sleep(Duration::from_secs(5)).await;
     let sent = count(&call_counts(other), "evalsha") - before;
@@ -171,7 +171,7 @@ async fn a_waiter_whose_server_is_free_does_not_hurry_while_the_others_are_held(
 }
 
 #[tokio::test]
-async fn without_a_majority_the_error_names_the_servers_and_nothing_stays_behind() {
+async fn lost_majority_error_names_servers_and_leaks_no_vote() {
     let mut servers = Servers::start(3);
     let client = connect(&servers).await;
     servers.0[0].kill();
@@ -181,23 +181,23 @@ async fn without_a_majority_the_error_names_the_servers_and_nothing_stays_behind
     for server in &servers.0[..2] {
         assert!(error.to_string().contains(&format!("127.0.0.1:{}", server.port())), "{error}");
     }
-    let error = refused(&servers.url(SHORT)).await;
+    let error = connect_error(&servers.url(SHORT_MAX_TTL)).await;
     assert!(error.to_string().contains(&format!("127.0.0.1:{}", servers.0[1].port())), "{error}");
-    let last = &servers.0[2];
+    let survivor = &servers.0[2];
     eventually("the third server keeps no vote", || {
-        last.query::<u32>(&["EXISTS", "leasehold:a"]) == 0
+        survivor.query::<u32>(&["EXISTS", "leasehold:a"]) == 0
     })
     .await;
 }
 
 #[tokio::test]
-async fn before_the_first_use_all_servers_must_answer_once() {
+async fn first_use_requires_all_servers() {
     let mut servers = Servers::start(3);
     servers.0[1].kill();
-    let error = refused(&servers.url(SHORT)).await;
-    let place = format!("127.0.0.1:{}", servers.0[1].port());
+    let error = connect_error(&servers.url(SHORT_MAX_TTL)).await;
+    let address = format!("127.0.0.1:{}", servers.0[1].port());
     assert!(
-        error.to_string().contains(&place) && error.to_string().contains("first used"),
+        error.to_string().contains(&address) && error.to_string().contains("first used"),
         "{error}"
     );
     servers.0[1].restart();
@@ -206,60 +206,60 @@ async fn before_the_first_use_all_servers_must_answer_once() {
 }
 
 #[tokio::test]
-async fn a_server_is_refused_that_cannot_be_part_of_the_quorum() {
+async fn server_unfit_for_quorum_is_rejected() {
     let servers = Servers::start(3);
     let hosts =
         servers.0.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect::<Vec<_>>();
     let url = |third: &RedisServer| {
-        format!("redlock://{},{},127.0.0.1:{}{SHORT}", hosts[0], hosts[1], third.port())
+        format!("redlock://{},{},127.0.0.1:{}{SHORT_MAX_TTL}", hosts[0], hosts[1], third.port())
     };
 
     let twins = format!("redlock://{},{},localhost:{}", hosts[0], hosts[1], servers.0[0].port());
-    let twice = refused(&twins).await;
-    assert_eq!(twice.kind(), ErrorKind::Config);
-    assert!(twice.to_string().contains("are the same server"), "{twice}");
+    let duplicate = connect_error(&twins).await;
+    assert_eq!(duplicate.kind(), ErrorKind::Config);
+    assert!(duplicate.to_string().contains("are the same server"), "{duplicate}");
 
     let replica =
         RedisServer::start_with(&["--replicaof", "127.0.0.1", &servers.0[0].port().to_string()]);
-    let error = refused(&url(&replica)).await;
+    let error = connect_error(&url(&replica)).await;
     assert!(
         error.to_string().contains(&format!("127.0.0.1:{} is a replica", replica.port())),
         "{error}"
     );
 
-    let forgetful =
+    let evicting =
         RedisServer::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "allkeys-lru"]);
-    let error = refused(&url(&forgetful)).await;
+    let error = connect_error(&url(&evicting)).await;
     assert!(error.to_string().contains("noeviction"), "{error}");
 
-    let locked = RedisServer::start_with(&["--requirepass", "secret"]);
-    let error = refused(&url(&locked)).await;
+    let protected = RedisServer::start_with(&["--requirepass", "secret"]);
+    let error = connect_error(&url(&protected)).await;
     assert_eq!(error.kind(), ErrorKind::Permission);
     assert!(
-        error.to_string().contains(&locked.port().to_string())
+        error.to_string().contains(&protected.port().to_string())
             && error.to_string().contains("password"),
         "{error}"
     );
 
-    let others = Servers::start(3);
-    drop((connect(&others).await, connect(&servers).await));
-    let error = refused(&url(&others.0[2])).await;
+    let foreign = Servers::start(3);
+    drop((connect(&foreign).await, connect(&servers).await));
+    let error = connect_error(&url(&foreign.0[2])).await;
     assert!(
-        error.to_string().contains(&format!("{} belongs to another quorum", others.0[2].port())),
+        error.to_string().contains(&format!("{} belongs to another quorum", foreign.0[2].port())),
         "{error}"
     );
-    let error = refused(&servers.url("?max_ttl=1m")).await;
+    let error = connect_error(&servers.url("?max_ttl=1m")).await;
     assert!(error.to_string().contains("?max_ttl=1500ms"), "{error}");
 
     // Clients with the old list and with this one could each have a majority.
-    let in_its_place = RedisServer::start();
-    let error = refused(&url(&in_its_place)).await;
+    let replacement = RedisServer::start();
+    let error = connect_error(&url(&replacement)).await;
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("all clients must name the same"), "{error}");
 }
 
 #[tokio::test]
-async fn a_name_belongs_to_one_server_or_to_the_quorum() {
+async fn name_in_use_by_single_server_client_is_rejected() {
     let servers = Servers::start(3);
     let single = Client::connect(&servers.0[1].url()).await.unwrap();
     let _guard = single.mutex("a").unwrap().acquire().await.unwrap();
@@ -275,30 +275,30 @@ async fn a_name_belongs_to_one_server_or_to_the_quorum() {
 }
 
 #[tokio::test]
-async fn a_new_client_does_not_wait_for_a_frozen_server() {
+async fn connect_does_not_wait_for_frozen_server() {
     let servers = Servers::start(3);
     // The fastest of ten, since other load on the machine delays the rest.
-    let quickest = async || {
+    let connect_time = async || {
         let mut times = Vec::new();
         for _ in 0..10 {
-            let begun = Instant::now();
-            connect_for_long(&servers).await;
-            times.push(begun.elapsed());
+            let start = Instant::now();
+            connect_default(&servers).await;
+            times.push(start.elapsed());
         }
         times.into_iter().min().unwrap()
     };
-    let whole = quickest().await;
+    let healthy = connect_time().await;
     servers.0[1].freeze();
-    let frozen = quickest().await;
-    assert!(frozen < whole * 3 + Duration::from_millis(50), "{frozen:?}, and {whole:?} before");
+    let frozen = connect_time().await;
+    assert!(frozen < healthy * 3 + Duration::from_millis(50), "{frozen:?}, and {healthy:?} before");
 }
 
 /// The client that creates a quorum may use other host names than later clients.
 #[tokio::test]
-async fn a_server_that_has_several_names_comes_back_under_any() {
+async fn restarted_server_rejoins_under_any_host_name() {
     let mut servers = Servers::start(3);
-    let other_url = servers.url(SHORT).replace("127.0.0.1", "localhost");
-    drop((connect_to(&other_url).await, connect(&servers).await));
+    let other_url = servers.url(SHORT_MAX_TTL).replace("127.0.0.1", "localhost");
+    drop((connect_retrying(&other_url).await, connect(&servers).await));
     servers.0[1].kill();
     servers.0[1].restart();
     let client = connect(&servers).await;
@@ -311,15 +311,20 @@ async fn a_server_that_has_several_names_comes_back_under_any() {
 }
 
 #[tokio::test]
-async fn permits_are_refused_with_the_reason() {
+async fn permits_are_rejected_with_reason() {
     let servers = Servers::start(3);
-    let world = World::with_thread("redlock").unwrap();
-    let about = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
-    let context =
-        Context { client: world.random(), world, about, events: EventSender::new(|_| {}) };
-    let engine = RedlockEngine::connect(&servers.url(SHORT), context).await.unwrap();
-    let ask = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
-    let request = Request::new(name("a"), ClaimId::new(1, 1), long_terms(), Operation::Claim(ask));
+    let runtime = World::with_thread("redlock").unwrap();
+    let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
+    let context = Context {
+        client: runtime.random(),
+        world: runtime,
+        about: info,
+        events: EventSender::new(|_| {}),
+    };
+    let engine = RedlockEngine::connect(&servers.url(SHORT_MAX_TTL), context).await.unwrap();
+    let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
+    let request =
+        Request::new(name("a"), ClaimId::new(1, 1), long_terms(), Operation::Claim(options));
     let reply = engine.send(Request { want: Want::new(1, 4).unwrap(), ..request });
     let Some(Reply::Claim(Err(error))) = reply else { panic!("{reply:?}") };
     assert_eq!(error.kind(), ErrorKind::Unsupported);
@@ -327,7 +332,7 @@ async fn permits_are_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_lease_is_refused_that_is_longer_than_a_quarantine() {
+async fn ttl_longer_than_quarantine_is_rejected() {
     let servers = Servers::start(3);
     let client = connect(&servers).await;
     let error = lock(&client).ttl(Duration::from_secs(2)).acquire().await.unwrap_err();
@@ -336,24 +341,24 @@ async fn a_lease_is_refused_that_is_longer_than_a_quarantine() {
 }
 
 #[tokio::test]
-async fn an_uncontended_cycle_is_two_requests_to_each_server() {
+async fn uncontended_cycle_takes_two_requests_per_server() {
     let servers = Servers::start(3);
-    let lock = connect_for_long(&servers).await.mutex("a").unwrap();
+    let lock = connect_default(&servers).await.mutex("a").unwrap();
     drop(lock.acquire().await.unwrap().release().await);
-    let scripts = || {
+    let script_calls = || {
         servers.0.iter().map(|server| count(&call_counts(server), "evalsha")).collect::<Vec<u64>>()
     };
     // The client's registry is written in the background, at most once per second.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    let (before, begun) = (scripts(), Instant::now());
+    let (before, start) = (script_calls(), Instant::now());
     for _ in 0..100 {
         lock.acquire().await.unwrap().release().await.unwrap();
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let others = 4 + 2 * begun.elapsed().as_secs();
-    for (after, before) in scripts().into_iter().zip(before) {
+    let background = 4 + 2 * start.elapsed().as_secs();
+    for (after, before) in script_calls().into_iter().zip(before) {
         assert!(
-            (200..=200 + others).contains(&(after - before)),
+            (200..=200 + background).contains(&(after - before)),
             "{} requests for 100 cycles",
             after - before
         );
@@ -362,17 +367,18 @@ async fn an_uncontended_cycle_is_two_requests_to_each_server() {
 
 #[cfg(feature = "metrics")]
 #[tokio::test]
-async fn metrics_name_the_server_that_fails() {
+async fn metrics_name_failing_server() {
     let mut servers = Servers::start(3);
     let recorder =
         std::sync::Arc::new(metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder());
     let metrics = std::sync::Arc::new(leasehold::observers::Metrics::on(recorder.clone()));
-    let client = Client::builder().observer(metrics).connect(&servers.url(SHORT)).await.unwrap();
+    let client =
+        Client::builder().observer(metrics).connect(&servers.url(SHORT_MAX_TTL)).await.unwrap();
     servers.0[1].kill();
-    let place = format!("127.0.0.1:{}", servers.0[1].port());
+    let address = format!("127.0.0.1:{}", servers.0[1].port());
     for _ in 0..5 {
         lock(&client).acquire().await.unwrap().release().await.unwrap();
     }
-    let line = format!("leasehold_server_failures_total{{server=\"{place}\"}}");
-    eventually("the failures are counted", || recorder.handle().render().contains(&line)).await;
+    let metric = format!("leasehold_server_failures_total{{server=\"{address}\"}}");
+    eventually("the failures are counted", || recorder.handle().render().contains(&metric)).await;
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 const TTL: Duration = Duration::from_secs(300);
 
 #[tokio::test]
-async fn without_a_quarantine_two_hold_at_once() {
+async fn restart_without_quarantine_allows_two_holders() {
     let servers = Servers::start(3);
     let url = servers.url("");
     let lock = async || Client::connect(&url).await.unwrap().mutex("a").unwrap().ttl(TTL);
@@ -26,6 +26,6 @@ async fn without_a_quarantine_two_hold_at_once() {
         server.query::<u32>(&["DEL", "leasehold:a", "leasehold:\u{1}ballots"]);
     }
 
-    let rival = second.acquire().await.unwrap();
-    assert_eq!((guard.state(), rival.state()), (GuardState::Held, GuardState::Held));
+    let contender = second.acquire().await.unwrap();
+    assert_eq!((guard.state(), contender.state()), (GuardState::Held, GuardState::Held));
 }

@@ -7,41 +7,41 @@ use std::time::Duration;
 const TTL: Duration = Duration::from_secs(600);
 
 /// Returns the guard of one client, and its hold as another client sees it.
-async fn held(store: &str) -> (Guard, Client, Claimed) {
+async fn hold_lock(store: &str) -> (Guard, Client, Claimed) {
     let url = format!("memory:{store}");
     let (owner, other) =
         (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
     let guard = owner.mutex("a").unwrap().acquire().await.unwrap();
-    let claimed = other.claimed("a", guard.claim()).unwrap();
-    (guard, other, claimed)
+    let hold = other.claimed("a", guard.claim()).unwrap();
+    (guard, other, hold)
 }
 
-async fn states(client: &Client) -> Vec<ClaimState> {
+async fn holder_states(client: &Client) -> Vec<ClaimState> {
     client.inspect("a").await.unwrap().holders.iter().map(|holder| holder.state).collect()
 }
 
 #[tokio::test]
-async fn a_resumed_hold_outlives_its_guard_and_ends_with_a_release() {
-    let (guard, client, claimed) = held("resume-release").await;
+async fn resumed_hold_outlives_dropped_guard_until_released() {
+    let (guard, client, hold) = hold_lock("resume-release").await;
     let detached = guard.detach().await.unwrap();
 
-    let guard = claimed.resume(TTL).await.unwrap().unwrap();
+    let guard = hold.resume(TTL).await.unwrap().unwrap();
     assert_eq!((guard.claim(), guard.token()), (detached.claim, detached.token));
-    assert_eq!(claimed.resume(TTL).await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(hold.resume(TTL).await.unwrap_err().kind(), ErrorKind::Config);
     drop(guard);
-    assert_eq!(states(&client).await, [ClaimState::Detached]);
+    assert_eq!(holder_states(&client).await, [ClaimState::Detached]);
 
-    let guard = claimed.resume(TTL).await.unwrap().unwrap();
+    let guard = hold.resume(TTL).await.unwrap().unwrap();
     assert_eq!(guard.release().await.unwrap(), Released::Released);
-    assert_eq!(states(&client).await, []);
-    assert!(claimed.resume(TTL).await.unwrap().is_none());
+    assert_eq!(holder_states(&client).await, []);
+    assert!(hold.resume(TTL).await.unwrap().is_none());
 }
 
 #[tokio::test]
-async fn a_resumed_guard_learns_of_a_revocation_long_before_a_third_of_its_ttl() {
-    let (guard, client, claimed) = held("resume-revoke").await;
+async fn resumed_guard_detects_revocation_before_third_of_ttl() {
+    let (guard, client, hold) = hold_lock("resume-revoke").await;
     guard.detach().await.unwrap();
-    let guard = claimed.resume(TTL).await.unwrap().unwrap();
+    let guard = hold.resume(TTL).await.unwrap().unwrap();
 
     client.revoke("a", false).await.unwrap();
 
@@ -50,12 +50,12 @@ async fn a_resumed_guard_learns_of_a_revocation_long_before_a_third_of_its_ttl()
 }
 
 #[tokio::test]
-async fn a_hold_whose_client_lives_is_neither_detached_nor_released_by_another() {
-    let (guard, client, claimed) = held("resume-live").await;
+async fn resuming_live_hold_neither_detaches_nor_releases_it() {
+    let (guard, client, hold) = hold_lock("resume-live").await;
 
-    claimed.resume(TTL).await.unwrap().unwrap().detach().await.unwrap();
-    drop(claimed.resume(TTL).await.unwrap().unwrap());
+    hold.resume(TTL).await.unwrap().unwrap().detach().await.unwrap();
+    drop(hold.resume(TTL).await.unwrap().unwrap());
 
-    assert_eq!(states(&client).await, [ClaimState::Live]);
+    assert_eq!(holder_states(&client).await, [ClaimState::Live]);
     assert_eq!(guard.release().await.unwrap(), Released::Released);
 }

@@ -17,7 +17,7 @@ pub struct Certificates(TempFolder);
 
 impl Certificates {
     pub fn new() -> Certificates {
-        Certificates::made_by(
+        Certificates::from_script(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=ca -keyout ca.key -out ca.crt \
             && openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout server.key -out server.csr \
             && printf 'subjectAltName=DNS:localhost' > ext \
@@ -25,7 +25,7 @@ impl Certificates {
         )
     }
 
-    fn made_by(script: &str) -> Certificates {
+    fn from_script(script: &str) -> Certificates {
         let folder = TempFolder::new();
         let output = Command::new("sh")
             .args(["-c", script])
@@ -43,13 +43,13 @@ impl Certificates {
 
 /// Checks that a lock works at `url`, which names `localhost` and ends with the option `ca`, that
 /// an unverifiable server is rejected, and that each opt-out disables only its own check.
-async fn serves_those_who_can_verify_it(url: &str) {
+async fn check_verification(url: &str) {
     let client = Client::connect(url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
     acquire(&client, "a").await.release().await.unwrap();
 
-    let without_authority = url.split_once(['?', '&']).unwrap().0;
-    let under_another_name = url.replace("localhost", "127.0.0.1");
-    for url in [without_authority, &under_another_name] {
+    let without_ca = url.split_once(['?', '&']).unwrap().0;
+    let wrong_host = url.replace("localhost", "127.0.0.1");
+    for url in [without_ca, &wrong_host] {
         let (kind, message) = open_error(url).await;
         assert!(
             kind == ErrorKind::Config && message.contains("certificate"),
@@ -57,13 +57,12 @@ async fn serves_those_who_can_verify_it(url: &str) {
         );
     }
 
-    let (kind, message) =
-        open_error(&format!("{without_authority}?ssl_check_hostname=false")).await;
+    let (kind, message) = open_error(&format!("{without_ca}?ssl_check_hostname=false")).await;
     assert!(kind == ErrorKind::Config && message.contains("certificate"), "{message}");
-    let unknown = without_authority.replace("localhost", "127.0.0.1");
+    let unverifiable = without_ca.replace("localhost", "127.0.0.1");
     for url in [
-        format!("{under_another_name}&ssl_check_hostname=false"),
-        format!("{unknown}?ssl_cert_reqs=none"),
+        format!("{wrong_host}&ssl_check_hostname=false"),
+        format!("{unverifiable}?ssl_cert_reqs=none"),
     ] {
         let client = Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
         assert!(client.warnings()[0].contains("is not verified"), "{url}");
@@ -71,51 +70,48 @@ async fn serves_those_who_can_verify_it(url: &str) {
 }
 
 /// Returns a server and its TLS port. By default, the server requires a client certificate.
-fn redis_with(certificates: &Certificates, more: &[&str]) -> (RedisServer, u16) {
+fn start_redis_with(certificates: &Certificates, extra_args: &[&str]) -> (RedisServer, u16) {
     let port = free_port();
     let [key, certificate, ca] =
         ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
     let options =
         ["--tls-port", &port.to_string(), "--tls-key-file", &key, "--tls-cert-file", &certificate];
     let server =
-        RedisServer::start_with(&[&options[..], &["--tls-ca-cert-file", &ca], more].concat());
+        RedisServer::start_with(&[&options[..], &["--tls-ca-cert-file", &ca], extra_args].concat());
     (server, port)
 }
 
-pub fn redis(certificates: &Certificates) -> (RedisServer, u16) {
-    redis_with(certificates, &["--tls-auth-clients", "no"])
+pub fn start_redis(certificates: &Certificates) -> (RedisServer, u16) {
+    start_redis_with(certificates, &["--tls-auth-clients", "no"])
 }
 
 #[tokio::test]
-async fn redis_over_tls() {
+async fn redis_verifies_tls_server() {
     let certificates = Certificates::new();
-    let (_server, port) = redis(&certificates);
-    serves_those_who_can_verify_it(&format!(
-        "rediss://localhost:{port}?ca={}",
-        certificates.path("ca.crt")
-    ))
-    .await;
+    let (_server, port) = start_redis(&certificates);
+    check_verification(&format!("rediss://localhost:{port}?ca={}", certificates.path("ca.crt")))
+        .await;
 }
 
 #[tokio::test]
-async fn redis_with_a_self_signed_certificate_for_another_name_needs_an_opt_out() {
-    let certificates = Certificates::made_by(
+async fn redis_self_signed_cert_for_other_host_needs_opt_out() {
+    let certificates = Certificates::from_script(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other -keyout server.key -out server.crt && cp server.crt ca.crt",
     );
-    let (_server, port) = redis(&certificates);
+    let (_server, port) = start_redis(&certificates);
     let (url, ca) = (format!("rediss://127.0.0.1:{port}/0"), certificates.path("ca.crt"));
 
-    for rest in [
+    for suffix in [
         "?ssl_cert_reqs=none",
         "?skip_verify=true",
         "#insecure",
         &format!("?ca={ca}&ssl_check_hostname=false"),
     ] {
-        let client = Client::connect(&format!("{url}{rest}")).await.unwrap();
+        let client = Client::connect(&format!("{url}{suffix}")).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
-    for rest in ["?ssl_cert_reqs=required", "?ssl_check_hostname=false", &format!("?ca={ca}")] {
-        assert_eq!(open_error(&format!("{url}{rest}")).await.0, ErrorKind::Config, "{rest}");
+    for suffix in ["?ssl_cert_reqs=required", "?ssl_check_hostname=false", &format!("?ca={ca}")] {
+        assert_eq!(open_error(&format!("{url}{suffix}")).await.0, ErrorKind::Config, "{suffix}");
     }
     #[cfg(feature = "diagnose")]
     {
@@ -125,9 +121,9 @@ async fn redis_with_a_self_signed_certificate_for_another_name_needs_an_opt_out(
 }
 
 #[tokio::test]
-async fn redis_that_asks_for_a_certificate() {
+async fn redis_supports_client_certificates() {
     let certificates = Certificates::new();
-    let (server, port) = redis_with(&certificates, &[]);
+    let (server, port) = start_redis_with(&certificates, &[]);
     let [ca, certificate, key] =
         ["ca.crt", "server.crt", "server.key"].map(|file| certificates.path(file));
     let url = format!("rediss://localhost:{port}?ca={ca}");
@@ -143,8 +139,8 @@ async fn redis_that_asks_for_a_certificate() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_may_sign_no_others_vouches_for_itself_only() {
-    let certificates = Certificates::made_by(
+async fn pinned_non_ca_certificate_trusts_only_itself() {
+    let certificates = Certificates::from_script(
         "printf 'basicConstraints=CA:FALSE\nsubjectAltName=DNS:localhost' > ext \
         && openssl req -new -nodes -subj /CN=localhost -keyout pin.key -out pin.csr \
         && openssl x509 -req -days 2 -in pin.csr -signkey pin.key -extfile ext -out pin.crt \
@@ -153,11 +149,11 @@ async fn a_certificate_that_may_sign_no_others_vouches_for_itself_only() {
         && cp pin.crt ca.crt",
     );
     let serve = |certificate: &str| {
-        for end in ["key", "crt"] {
-            let [from, to] = [certificate, "server"].map(|name| format!("{name}.{end}"));
+        for extension in ["key", "crt"] {
+            let [from, to] = [certificate, "server"].map(|name| format!("{name}.{extension}"));
             std::fs::copy(certificates.path(&from), certificates.path(&to)).unwrap();
         }
-        let (server, port) = redis(&certificates);
+        let (server, port) = start_redis(&certificates);
         (server, format!("rediss://localhost:{port}?ca={}", certificates.path("pin.crt")))
     };
 
@@ -171,8 +167,8 @@ async fn a_certificate_that_may_sign_no_others_vouches_for_itself_only() {
 
 /// PostgreSQL's manual creates such certificates. Server and client present the same chain.
 #[tokio::test]
-async fn certificates_of_version_1_are_followed_to_their_root_and_shown_to_a_server() {
-    let certificates = Certificates::made_by(
+async fn x509_v1_chain_works_for_server_and_client() {
+    let certificates = Certificates::from_script(
         "printf 'basicConstraints=critical,CA:TRUE' > ext \
         && openssl req -new -nodes -subj /CN=root -keyout ca.key -out ca.csr \
         && openssl x509 -req -days 2 -in ca.csr -signkey ca.key -extfile ext -out ca.crt \
@@ -182,7 +178,7 @@ async fn certificates_of_version_1_are_followed_to_their_root_and_shown_to_a_ser
         && openssl x509 -req -days 2 -in server.csr -CA between.crt -CAkey between.key -CAcreateserial -out alone.crt \
         && cat alone.crt between.crt > server.crt",
     );
-    let (_server, port) = redis_with(&certificates, &[]);
+    let (_server, port) = start_redis_with(&certificates, &[]);
     let [ca, certificate, key] =
         ["ca.crt", "server.crt", "server.key"].map(|file| certificates.path(file));
     let url = format!("rediss://localhost:{port}?ca={ca}&cert={certificate}&key={key}");
@@ -193,22 +189,18 @@ async fn certificates_of_version_1_are_followed_to_their_root_and_shown_to_a_ser
 }
 
 #[tokio::test]
-async fn redlock_over_tls() {
+async fn redlock_verifies_tls_servers() {
     let certificates = Certificates::new();
-    let servers = [(); 3].map(|()| redis(&certificates));
+    let servers = [(); 3].map(|()| start_redis(&certificates));
     let hosts = servers.each_ref().map(|(_, port)| format!("localhost:{port}")).join(",");
-    serves_those_who_can_verify_it(&format!(
-        "redlocks://{hosts}?ca={}",
-        certificates.path("ca.crt")
-    ))
-    .await;
+    check_verification(&format!("redlocks://{hosts}?ca={}", certificates.path("ca.crt"))).await;
 }
 
-pub fn postgres(certificates: &Certificates) -> PostgresServer {
+pub fn start_postgres(certificates: &Certificates) -> PostgresServer {
     let [key, certificate] = ["server.key", "server.crt"].map(|file| certificates.path(file));
     // The server rejects a key that another user owns.
-    let owned = Command::new("chown").args(["postgres", &key]).status().unwrap().success();
-    assert!(owned || !rustix::process::geteuid().is_root());
+    let is_chowned = Command::new("chown").args(["postgres", &key]).status().unwrap().success();
+    assert!(is_chowned || !rustix::process::geteuid().is_root());
     PostgresServer::start_with(&[
         "ssl=on",
         &format!("ssl_key_file={key}"),
@@ -217,11 +209,11 @@ pub fn postgres(certificates: &Certificates) -> PostgresServer {
 }
 
 #[tokio::test]
-async fn postgres_over_tls() {
+async fn postgres_verifies_tls_server() {
     let certificates = Certificates::new();
-    let (server, ca) = (postgres(&certificates), certificates.path("ca.crt"));
+    let (server, ca) = (start_postgres(&certificates), certificates.path("ca.crt"));
     let url = format!("postgres+tls://postgres@localhost:{}/postgres?ca={ca}", server.port());
-    serves_those_who_can_verify_it(&url).await;
+    check_verification(&url).await;
 
     // A connection string that prefers TLS works whether the server requires or rejects it.
     server.query("CREATE ROLE only_tls LOGIN SUPERUSER; CREATE ROLE no_tls LOGIN SUPERUSER");
@@ -234,14 +226,14 @@ async fn postgres_over_tls() {
 
 /// `verify-ca` skips the host name check, and channel binding ties the login to the certificate.
 #[tokio::test]
-async fn postgres_with_the_modes_of_its_own_client() {
+async fn postgres_supports_tls_modes_of_psql() {
     let certificates = Certificates::new();
-    let (server, ca) = (postgres(&certificates), certificates.path("ca.crt"));
+    let (server, ca) = (start_postgres(&certificates), certificates.path("ca.crt"));
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
     server.require_password("app");
     let url = |host: &str, options: &str| {
-        let place = format!("{host}:{}/postgres", server.port());
-        format!("postgres://app:right@{place}?sslrootcert={ca}&{options}")
+        let addr = format!("{host}:{}/postgres", server.port());
+        format!("postgres://app:right@{addr}?sslrootcert={ca}&{options}")
     };
     let (kind, message) = open_error(&url("127.0.0.1", "sslmode=verify-full")).await;
     assert!(
@@ -267,22 +259,22 @@ async fn postgres_with_the_modes_of_its_own_client() {
 /// These certificates name their host only in the subject, and some versions of OpenSSL create the
 /// second one as X.509 version 1.
 #[tokio::test]
-async fn postgres_with_the_certificates_of_its_manual() {
-    let alone = "openssl req -new -x509 -days 2 -nodes -out server.crt -keyout server.key -subj /CN=localhost";
-    let signed = "openssl req -new -x509 -days 2 -nodes -out root.crt -keyout root.key -subj /CN=root \
+async fn postgres_accepts_certificates_from_its_manual() {
+    let self_signed = "openssl req -new -x509 -days 2 -nodes -out server.crt -keyout server.key -subj /CN=localhost";
+    let ca_signed = "openssl req -new -x509 -days 2 -nodes -out root.crt -keyout root.key -subj /CN=root \
         && openssl req -new -nodes -out server.csr -keyout server.key -subj /CN=localhost \
         && openssl x509 -req -in server.csr -days 2 -CA root.crt -CAkey root.key -CAcreateserial -out server.crt";
-    for (script, root) in [(alone, "server.crt"), (signed, "root.crt")] {
-        let certificates = Certificates::made_by(script);
-        let (server, ca) = (postgres(&certificates), certificates.path(root));
-        let place = format!("localhost:{}/postgres", server.port());
-        let url = format!("postgres+tls://postgres@{place}?sslrootcert={ca}");
-        serves_those_who_can_verify_it(&url).await;
+    for (script, root) in [(self_signed, "server.crt"), (ca_signed, "root.crt")] {
+        let certificates = Certificates::from_script(script);
+        let (server, ca) = (start_postgres(&certificates), certificates.path(root));
+        let addr = format!("localhost:{}/postgres", server.port());
+        let url = format!("postgres+tls://postgres@{addr}?sslrootcert={ca}");
+        check_verification(&url).await;
     }
 }
 
 #[tokio::test]
-async fn mysql_over_tls() {
+async fn mysql_verifies_tls_server() {
     let certificates = Certificates::new();
     let [key, certificate, ca] =
         ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
@@ -292,17 +284,13 @@ async fn mysql_over_tls() {
         &format!("--ssl-ca={ca}"),
     ]);
     server.query("CREATE DATABASE app");
-    serves_those_who_can_verify_it(&format!(
-        "mysql+tls://root@localhost:{}/app?ca={ca}",
-        server.port()
-    ))
-    .await;
+    check_verification(&format!("mysql+tls://root@localhost:{}/app?ca={ca}", server.port())).await;
 
     // The certificate that MySQL generates for itself matches no host.
-    let place = format!("127.0.0.1:{}/app", server.port());
-    let (_, message) = open_error(&format!("mysql://root@{place}?ssl-mode=REQUIRED&ca={ca}")).await;
+    let addr = format!("127.0.0.1:{}/app", server.port());
+    let (_, message) = open_error(&format!("mysql://root@{addr}?ssl-mode=REQUIRED&ca={ca}")).await;
     assert!(message.contains("ssl-mode=VERIFY_CA"), "{message}");
-    let url = format!("mysql://safe@{place}?ssl-mode=VERIFY_CA&ssl-ca={ca}");
+    let url = format!("mysql://safe@{addr}?ssl-mode=VERIFY_CA&ssl-ca={ca}");
     server.query("CREATE USER safe REQUIRE X509; GRANT ALL ON app.* TO safe");
     let (kind, message) = open_error(&url).await;
     assert!(kind == ErrorKind::Permission && message.contains("refuses this user"), "{message}");
@@ -310,44 +298,43 @@ async fn mysql_over_tls() {
     acquire(&client.unwrap(), "a").await.release().await.unwrap();
 
     server.query("SET GLOBAL require_secure_transport = ON");
-    for url in [format!("jdbc:mysql://{place}?"), format!("jdbc:mariadb://{place}?sslMode=trust&")]
-    {
+    for url in [format!("jdbc:mysql://{addr}?"), format!("jdbc:mariadb://{addr}?sslMode=trust&")] {
         let client = Client::connect(&format!("{url}user=root")).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
-    let (_, message) = open_error(&format!("mysql://root@{place}")).await;
+    let (_, message) = open_error(&format!("mysql://root@{addr}")).await;
     assert!(message.contains("over TLS only") && message.contains("mysql+tls://"), "{message}");
 }
 
 #[tokio::test]
-async fn etcd_over_tls() {
+async fn etcd_verifies_tls_server() {
     let certificates = Certificates::new();
     let mut server = EtcdServer::start();
     let port = server.serve_tls(&certificates.path("server.key"), &certificates.path("server.crt"));
     let ca = certificates.path("ca.crt");
-    serves_those_who_can_verify_it(&format!("etcd+tls://localhost:{port}?ca={ca}")).await;
+    check_verification(&format!("etcd+tls://localhost:{port}?ca={ca}")).await;
 
     let (_, message) = open_error(&format!("etcd+tls://127.0.0.1:{}?ca={ca}", server.port())).await;
     assert!(message.contains("takes no TLS there, write etcd://"), "{message}");
 }
 
 #[tokio::test]
-async fn zookeeper_over_tls() {
+async fn zookeeper_verifies_tls_server() {
     let certificates = Certificates::new();
-    let [key, certificate, ca, both] =
+    let [key, certificate, ca, pem] =
         ["server.key", "server.crt", "ca.crt", "both.pem"].map(|file| certificates.path(file));
     std::fs::write(
-        &both,
+        &pem,
         [std::fs::read(key).unwrap(), std::fs::read(certificate).unwrap()].concat(),
     )
     .unwrap();
     let port = free_port();
     let factory = "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory";
     let tls = format!(
-        "secureClientPort={port}\nssl.keyStore.location={both}\nssl.trustStore.location={both}\nssl.clientAuth=none"
+        "secureClientPort={port}\nssl.keyStore.location={pem}\nssl.trustStore.location={pem}\nssl.clientAuth=none"
     );
     let server = ZookeeperServer::start_with(&format!("{factory}\n{tls}"));
-    serves_those_who_can_verify_it(&format!("zookeeper+tls://localhost:{port}?ca={ca}")).await;
+    check_verification(&format!("zookeeper+tls://localhost:{port}?ca={ca}")).await;
 
     let plain = server.url().replace("zookeeper://", "zookeeper+tls://");
     let (_, message) = open_error(&format!("{plain}?ca={ca}")).await;
@@ -356,14 +343,14 @@ async fn zookeeper_over_tls() {
 
 /// Returns how a client logs in to a MySQL or PostgreSQL server that offers TLS: `TLS`, `plain`, or
 /// the error if it does not connect at all.
-async fn first_packet(text: &str) -> String {
+async fn login_transport(template: &str) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     // Protocol 4.1 with TLS and authentication plugins.
     const GREETING: &[u8] = b"\x49\0\0\0\x0a8.4.0\0\x01\0\0\x0012345678\0\x0d\xaa\x2d\x02\0\x08\0\x15\0\0\0\0\0\0\0\0\0\x00123456789012\0caching_sha2_password\0";
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
-    let is_postgres = text.contains("postgres") || text.contains("dbname");
+    let is_postgres = template.contains("postgres") || template.contains("dbname");
     let server = async {
         let (mut client, _) = listener.accept().await.unwrap();
         client.write_all(if is_postgres { b"" } else { GREETING }).await.unwrap();
@@ -371,7 +358,7 @@ async fn first_packet(text: &str) -> String {
         client.read_exact(&mut packet).await.unwrap();
         if is_postgres { packet[4..6] != [0, 3] } else { packet[5] & 0x08 != 0 }
     };
-    let url = text.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port);
+    let url = template.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port);
     tokio::select! {
         biased;
         is_encrypted = server => if is_encrypted { "TLS" } else { "plain" }.to_owned(),
@@ -380,8 +367,8 @@ async fn first_packet(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_demand_for_encryption_is_never_dropped() {
-    for (text, expected) in [
+async fn requested_encryption_is_never_ignored() {
+    for (url, expected) in [
         ("jdbc:mariadb://HOST/d?user=u", "plain"),
         ("jdbc:mariadb://HOST/d?useSsl", "TLS"),
         ("jdbc:mariadb://HOST/d?password=p&useSsl=1", "TLS"),
@@ -405,10 +392,10 @@ async fn a_demand_for_encryption_is_never_dropped() {
         ("host=127.0.0.1 port=PORT dbname=d sslmode=disable gssencmode=prefer", "plain"),
         ("host=127.0.0.1 port=PORT dbname=d gssencmode=require", "GSSAPI"),
     ] {
-        let seen = first_packet(text).await;
+        let actual = login_transport(url).await;
 
         let is_error = !["TLS", "plain"].contains(&expected);
-        assert!(seen == expected || is_error && seen.contains(expected), "{text}: {seen}");
+        assert!(actual == expected || is_error && actual.contains(expected), "{url}: {actual}");
     }
 }
 

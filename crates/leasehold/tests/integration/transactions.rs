@@ -28,7 +28,7 @@ macro_rules! sell {
 }
 
 /// Checks that a sale under the lock commits, and that a sale after its loss fails.
-macro_rules! only_holders_sell {
+macro_rules! check_transactions {
     ($url:expr, $pool:expr) => {
         let (url, pool) = ($url, $pool);
         sqlx::query("CREATE TABLE stock (pieces int)").execute(&pool).await.unwrap();
@@ -39,7 +39,7 @@ macro_rules! only_holders_sell {
 
         sell!(pool, guard.transaction_check().unwrap(), async {}).await.unwrap();
 
-        let revoke = nobody_else_gets(&other, &guard);
+        let revoke = assert_revoke_blocks(&other, &guard);
         sell!(pool, guard.transaction_check().unwrap(), revoke).await.unwrap();
 
         other.revoke("it's one", true).await.unwrap();
@@ -55,24 +55,24 @@ macro_rules! only_holders_sell {
 }
 
 /// While a transaction is open, even an operator cannot revoke the lock.
-async fn nobody_else_gets(other: &Client, guard: &Guard) {
-    let forced = other.revoke(guard.resource(), true);
-    let taken = tokio::time::timeout(Duration::from_millis(500), forced).await;
-    assert!(!matches!(taken, Ok(Ok(_))), "the lock was revoked during the transaction");
+async fn assert_revoke_blocks(other: &Client, guard: &Guard) {
+    let revoke = other.revoke(guard.resource(), true);
+    let result = tokio::time::timeout(Duration::from_millis(500), revoke).await;
+    assert!(!matches!(result, Ok(Ok(_))), "the lock was revoked during the transaction");
 }
 
 #[tokio::test]
-async fn a_transaction_on_postgres_fails_if_the_lock_was_lost() {
+async fn postgres_transaction_fails_if_lock_was_lost() {
     let server = PostgresServer::start();
-    only_holders_sell!(&server.url(), PgPool::connect(&server.url()).await.unwrap());
+    check_transactions!(&server.url(), PgPool::connect(&server.url()).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_that_is_open_for_long_is_safe_and_blocks_no_other_lock() {
+async fn long_transaction_is_safe_and_blocks_no_other_lock() {
     let server = PostgresServer::start();
-    let connections = |which: &str| {
-        let ours = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
-        server.query(&format!("{ours} {which} ORDER BY pid"))
+    let connections = |filter: &str| {
+        let select = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
+        server.query(&format!("{select} {filter} ORDER BY pid"))
     };
     let client = Client::connect(&server.url()).await.unwrap();
     let lock = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_secs(8));
@@ -100,15 +100,15 @@ async fn a_transaction_that_is_open_for_long_is_safe_and_blocks_no_other_lock() 
 }
 
 #[tokio::test]
-async fn a_transaction_on_mysql_fails_if_the_lock_was_lost() {
+async fn mysql_transaction_fails_if_lock_was_lost() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
-    only_holders_sell!(&server.url("app"), MySqlPool::connect(&server.url("app")).await.unwrap());
+    check_transactions!(&server.url("app"), MySqlPool::connect(&server.url("app")).await.unwrap());
 }
 
 /// Bound parameters have the collation of the client's connection, and the record has none.
 #[tokio::test]
-async fn the_check_on_mysql_works_with_the_collation_of_any_client() {
+async fn mysql_check_works_with_any_client_collation() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
     let client = Client::connect(&server.url("app")).await.unwrap();
@@ -116,8 +116,8 @@ async fn the_check_on_mysql_works_with_the_collation_of_any_client() {
     for collation in ["utf8mb4_bin", "utf8mb4_general_ci", "utf8mb4_unicode_ci"] {
         let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
         let mut connection = pool.acquire().await.unwrap();
-        let names = format!("SET NAMES utf8mb4 COLLATE {collation}");
-        sqlx::query(AssertSqlSafe(names)).execute(&mut *connection).await.unwrap();
+        let set_names = format!("SET NAMES utf8mb4 COLLATE {collation}");
+        sqlx::query(AssertSqlSafe(set_names)).execute(&mut *connection).await.unwrap();
         let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
         let check = sqlx::query(AssertSqlSafe(sql)).bind(resource).bind(claim);
         check
@@ -128,7 +128,7 @@ async fn the_check_on_mysql_works_with_the_collation_of_any_client() {
 }
 
 #[tokio::test]
-async fn a_transaction_on_sqlite_fails_if_the_lock_was_lost() {
+async fn sqlite_transaction_fails_if_lock_was_lost() {
     let directory = tempfile::tempdir().unwrap();
     let (locks, app) = (directory.path().join("locks.db"), directory.path().join("app.db"));
     let url = format!("sqlite:{}", locks.display());
@@ -156,7 +156,7 @@ async fn a_transaction_on_sqlite_fails_if_the_lock_was_lost() {
 }
 
 #[tokio::test]
-async fn a_store_without_sql_says_what_to_use_instead() {
+async fn store_without_sql_suggests_fencing_token() {
     let client = Client::connect("memory:").await.unwrap();
     let error = acquire(&client, "a").await.transaction_check().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);

@@ -4,7 +4,7 @@ use crate::support::scenarios::acquire;
 use leasehold::Client;
 
 /// `PORT` in a URL is replaced by `port`.
-async fn all_lead_to_the_same_lock(port: u16, urls: &[&str]) {
+async fn assert_same_lock(port: u16, urls: &[&str]) {
     let connect = async |url: &str| {
         let url = url.replace("PORT", &port.to_string());
         Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"))
@@ -19,7 +19,7 @@ async fn all_lead_to_the_same_lock(port: u16, urls: &[&str]) {
 
 #[cfg(feature = "redis")]
 #[tokio::test]
-async fn of_redis() {
+async fn redis_url_forms_reach_same_lock() {
     let server = crate::support::redis::RedisServer::start();
     let urls = [
         "redis://127.0.0.1:PORT/2",
@@ -30,18 +30,18 @@ async fn of_redis() {
         "redis://127.0.0.1:PORT/2?username=app&password=p@ss",
     ];
     server.query::<()>(&["ACL", "SETUSER", "app", "on", ">p@ss", "~*", "&*", "+@all"]);
-    all_lead_to_the_same_lock(server.port(), &urls).await;
+    assert_same_lock(server.port(), &urls).await;
 }
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
-async fn of_postgres() {
+async fn postgres_url_forms_reach_same_lock() {
     let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'p/w?rd'");
     server.require_password("app");
     let passwords = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(passwords.path(), "127.0.0.1:*:postgres:app:p/w?rd\n").unwrap();
-    let by_file =
+    let passfile_url =
         format!("postgres://app@127.0.0.1:PORT/postgres?passfile={}", passwords.path().display());
     let urls = [
         "postgres://postgres@127.0.0.1:PORT/postgres",
@@ -54,14 +54,14 @@ async fn of_postgres() {
         "postgis://postgres@127.0.0.1:PORT/postgres/?ssl=false&SSLMode=Disable",
         "jdbc:postgresql://127.0.0.1:PORT/postgres?user=app&password=p%2Fw%3Frd&currentSchema=x",
         "host=127.0.0.1 port=PORT dbname=postgres user=app password='p/w?rd' sslmode=disable",
-        &by_file,
+        &passfile_url,
     ];
-    all_lead_to_the_same_lock(server.port(), &urls).await;
+    assert_same_lock(server.port(), &urls).await;
 }
 
 #[cfg(feature = "mysql")]
 #[tokio::test]
-async fn of_mysql() {
+async fn mysql_url_forms_reach_same_lock() {
     let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'p/w?rd'");
     server.query("GRANT ALL ON app.* TO app");
@@ -74,26 +74,26 @@ async fn of_mysql() {
         "jdbc:mysql://127.0.0.1:PORT/app?user=app&password=p/w?rd&useSSL=false",
         "app:p/w?rd@tcp(127.0.0.1:PORT)/app?parseTime=true",
     ];
-    all_lead_to_the_same_lock(server.port(), &urls).await;
+    assert_same_lock(server.port(), &urls).await;
 }
 
 #[cfg(feature = "etcd")]
 #[tokio::test]
-async fn of_etcd() {
+async fn etcd_url_forms_reach_same_lock() {
     let server = leasehold_testkit::etcd::EtcdServer::start();
     let urls = [
         "etcd://127.0.0.1:PORT",
         "etcd://127.0.0.1:PORT,localhost:PORT/",
         "ETCD://localhost:PORT?dial_timeout=5",
     ];
-    all_lead_to_the_same_lock(server.port(), &urls).await;
+    assert_same_lock(server.port(), &urls).await;
 }
 
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
-async fn of_zookeeper() {
+async fn zookeeper_url_forms_reach_same_lock() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
     let urls =
         ["zookeeper://127.0.0.1:PORT/apps/web", "zk://127.0.0.1:PORT,localhost:PORT/apps/web/"];
-    all_lead_to_the_same_lock(server.port(), &urls).await;
+    assert_same_lock(server.port(), &urls).await;
 }

@@ -14,7 +14,7 @@ async fn connect(server: &ZookeeperServer) -> Client {
 }
 
 #[tokio::test]
-async fn a_refused_client_is_told_what_to_change() {
+async fn connect_errors_name_the_remedy() {
     let server = ZookeeperServer::start();
     let as_user = |user: &str| server.url().replace("//", &format!("//{user}@"));
     // The first user owns the nodes.
@@ -28,9 +28,9 @@ async fn a_refused_client_is_told_what_to_change() {
             "{message}"
         );
     }
-    let nobody = open_error("zookeeper://127.0.0.1:1").await;
-    let told = "zookeeper: no connection to 127.0.0.1:1: no server listens there";
-    assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
+    let no_server = open_error("zookeeper://127.0.0.1:1").await;
+    let expected = "zookeeper: no connection to 127.0.0.1:1: no server listens there";
+    assert_eq!(no_server, (ErrorKind::Unavailable, expected.to_owned()));
     for (options, reason) in [
         ("tls=preferred", "tls is on or off"),
         ("ca=/nowhere", "ca needs TLS: write zookeeper+tls://"),
@@ -45,7 +45,7 @@ async fn a_refused_client_is_told_what_to_change() {
 
 /// A non-blocking acquire can take over, since leases expire by the servers' clock.
 #[tokio::test]
-async fn a_dead_holders_lock_is_free_after_its_ttl_for_a_client_that_looks_once() {
+async fn dead_holder_expires_after_ttl_for_non_blocking_acquire() {
     let server = ZookeeperServer::start();
     let dead = acquire(&connect(&server).await, "a").await.detach().await.unwrap();
     assert!(connect(&server).await.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
@@ -56,16 +56,16 @@ async fn a_dead_holders_lock_is_free_after_its_ttl_for_a_client_that_looks_once(
 
 /// The sweep deletes idle nodes. Their versions restart at 0, and a client may cache an old one.
 #[tokio::test]
-async fn a_removed_node_never_lets_a_second_holder_in() {
+async fn deleted_node_never_admits_second_holder() {
     let server = ZookeeperServer::start();
-    let (early, late) = (connect(&server).await, connect(&server).await);
+    let (first, second) = (connect(&server).await, connect(&server).await);
     for renewals in 0..3 {
-        acquire(&early, "a").await.release().await.unwrap();
+        acquire(&first, "a").await.release().await.unwrap();
         server.delete("/leasehold/a");
-        let guard = acquire(&late, "a").await;
+        let guard = acquire(&second, "a").await;
         tokio::time::sleep(TTL / 3 * renewals + TTL / 10).await;
         assert!(
-            early.mutex("a").unwrap().try_acquire().await.unwrap().is_none(),
+            first.mutex("a").unwrap().try_acquire().await.unwrap().is_none(),
             "two holders after {renewals} renewals"
         );
         guard.release().await.unwrap();
@@ -73,7 +73,7 @@ async fn a_removed_node_never_lets_a_second_holder_in() {
 }
 
 #[tokio::test]
-async fn a_record_of_a_newer_version_is_left_alone() {
+async fn record_of_newer_version_is_not_modified() {
     let (server, node) = (ZookeeperServer::start(), "/leasehold/a");
     scenarios::keep_newer_record(
         &server.url(),
@@ -84,7 +84,7 @@ async fn a_record_of_a_newer_version_is_left_alone() {
 }
 
 #[test]
-fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
+fn cut_connections_keep_exclusion_and_leak_no_lock() {
     let server = ZookeeperServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::take_turns(&format!("zookeeper://127.0.0.1:{}", proxy.port()), || {
@@ -93,7 +93,7 @@ fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
 }
 
 #[test]
-fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+fn partitioned_holder_detects_loss_before_next_grant() {
     let server = ZookeeperServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::isolate_holder(
@@ -104,7 +104,7 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+async fn lock_survives_lost_renewal_reply() {
     let server = ZookeeperServer::start();
     let proxy = Proxy::for_port(server.port());
     scenarios::lose_reply(
@@ -116,7 +116,7 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_outlives_its_session_and_a_restart_of_the_server() {
+async fn hold_survives_session_expiry_and_server_restart() {
     let mut server = ZookeeperServer::start_with("maxSessionTimeout=1000");
     scenarios::survive_restart(&server.url(), async || {
         // All sessions expire during the pause and while the server is down.
@@ -129,13 +129,13 @@ async fn a_hold_outlives_its_session_and_a_restart_of_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+async fn frozen_server_loses_hold_in_time_and_recovers() {
     let server = ZookeeperServer::start();
     scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }
 
 #[tokio::test]
-async fn a_server_that_never_answers_does_not_keep_a_client_from_the_others() {
+async fn unresponsive_server_is_skipped() {
     let (server, silent) = (ZookeeperServer::start(), TcpListener::bind("127.0.0.1:0").unwrap());
     let silent = silent.local_addr().unwrap();
     let client =
@@ -144,7 +144,7 @@ async fn a_server_that_never_answers_does_not_keep_a_client_from_the_others() {
 }
 
 #[test]
-fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
+fn leader_change_keeps_exclusion_and_leaks_no_lock() {
     let servers = ZookeeperServer::ensemble(3, "");
     let url = servers
         .iter()
@@ -162,7 +162,7 @@ fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
 
 /// By default, a server accepts 60 connections per host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_holder_gets_one_of_few_connections_back_before_others_do() {
+async fn holder_reconnects_first_if_connections_are_limited() {
     let server = ZookeeperServer::start_with("maxClientCnxns=3");
     let proxy = Proxy::for_port(server.port());
     let url = format!("zookeeper://127.0.0.1:{}", proxy.port());

@@ -29,13 +29,13 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const JOB: &str = "LEASEHOLD_TEST_JOB";
-const DATABASE: &str = "LEASEHOLD_TEST_DATABASE";
-const NOBODY: u32 = 65_534;
+const MAX_WAIT: Duration = Duration::from_secs(60);
+const JOB_VAR: &str = "LEASEHOLD_TEST_JOB";
+const DATABASE_VAR: &str = "LEASEHOLD_TEST_DATABASE";
+const NOBODY_ID: u32 = 65_534;
 
 /// Returns terms under which nothing expires during a test.
-pub fn lasting() -> LeaseTerms {
+pub fn long_terms() -> LeaseTerms {
     let second = Duration::from_secs(1);
     LeaseTerms {
         ttl: second * 90,
@@ -45,7 +45,7 @@ pub fn lasting() -> LeaseTerms {
     }
 }
 
-pub fn brief() -> LeaseTerms {
+pub fn short_terms() -> LeaseTerms {
     terms(Duration::from_millis(600))
 }
 
@@ -76,11 +76,11 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// One test's lock database.
-pub struct Site(Database);
+pub struct TestDb(Database);
 
-impl Site {
-    pub fn new() -> Site {
-        Site(Database::new())
+impl TestDb {
+    pub fn new() -> TestDb {
+        TestDb(Database::new())
     }
 
     pub fn path(&self) -> PathBuf {
@@ -91,7 +91,7 @@ impl Site {
         self.0.directory()
     }
 
-    pub fn wake(&self) -> PathBuf {
+    pub fn wake_dir(&self) -> PathBuf {
         self.directory().join("locks.db-wake")
     }
 
@@ -121,7 +121,7 @@ impl Site {
     pub fn spawn_unprivileged(&self, job: &str) -> Process {
         let mut command = self.command(job);
         if is_root() {
-            command.uid(NOBODY).gid(NOBODY);
+            command.uid(NOBODY_ID).gid(NOBODY_ID);
         }
         Process::start(&mut command)
     }
@@ -132,47 +132,45 @@ impl Site {
         // An ignored signal stays ignored in the program that replaces the shell.
         command.args(["-c", &format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\""), "sh"]);
         command.arg(env::current_exe().unwrap());
-        Process::start(self.give(&mut command, job))
+        Process::start(self.configure(&mut command, job))
     }
 
     fn command(&self, job: &str) -> Command {
         let mut command = Command::new(env::current_exe().unwrap());
-        self.give(&mut command, job);
+        self.configure(&mut command, job);
         command
     }
 
-    fn give<'c>(&self, command: &'c mut Command, job: &str) -> &'c mut Command {
-        command
-            .args(child::arguments(super::MODULE, "a_process_of_its_own_does_its_job"))
-            .args(["--nocapture"]);
-        command.env(JOB, job).env(DATABASE, self.path())
+    fn configure<'c>(&self, command: &'c mut Command, job: &str) -> &'c mut Command {
+        command.args(child::arguments(super::MODULE, "child_runs_job")).args(["--nocapture"]);
+        command.env(JOB_VAR, job).env(DATABASE_VAR, self.path())
     }
 
     /// Counts the rows of holders and waiters.
-    pub fn rows(&self) -> i64 {
-        let count = "SELECT (SELECT count(*) FROM holder) + (SELECT count(*) FROM waiter)";
-        self.raw().query_row(count, [], |row| row.get(0)).unwrap()
+    pub fn row_count(&self) -> i64 {
+        let sql = "SELECT (SELECT count(*) FROM holder) + (SELECT count(*) FROM waiter)";
+        self.raw().query_row(sql, [], |row| row.get(0)).unwrap()
     }
 
-    pub fn sockets(&self) -> usize {
-        let names = fs::read_dir(self.wake()).unwrap().map(|entry| entry.unwrap().file_name());
+    pub fn socket_count(&self) -> usize {
+        let names = fs::read_dir(self.wake_dir()).unwrap().map(|entry| entry.unwrap().file_name());
         names.filter(|name| name.to_string_lossy().ends_with(".sock")).count()
     }
 
-    pub fn mode(&self, path: &Path) -> u32 {
+    pub fn file_mode(&self, path: &Path) -> u32 {
         fs::metadata(path).unwrap().permissions().mode() & 0o777
     }
 
     /// Marks all rows of a table as written during another boot.
-    pub fn make_foreign(&self, table: &str) {
+    pub fn mark_other_boot(&self, table: &str) {
         let rows =
             self.raw().execute(&format!("UPDATE {table} SET boot = 'of old/1'"), []).unwrap();
         assert!(rows > 0, "the table {table} is empty");
     }
 
     pub fn assert_no_residue(&self) {
-        assert_eq!(self.rows(), 0, "no holder, no waiter");
-        assert_eq!(self.sockets(), 0, "no socket");
+        assert_eq!(self.row_count(), 0, "no holder, no waiter");
+        assert_eq!(self.socket_count(), 0, "no socket");
         let names = fs::read_dir(self.directory()).unwrap().map(|entry| entry.unwrap().file_name());
         let mut names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
         names.retain(|name| name != "inside");
@@ -180,10 +178,10 @@ impl Site {
         assert_eq!(names, ["locks.db", "locks.db-wake"]);
     }
 
-    pub fn eventually(&self, what: &str, condition: impl Fn() -> bool) {
-        let deadline = self.0.world().now() + PATIENCE;
+    pub fn eventually(&self, description: &str, condition: impl Fn() -> bool) {
+        let deadline = self.0.world().now() + MAX_WAIT;
         while !condition() {
-            assert!(self.0.world().now() < deadline, "{what}: not within {PATIENCE:?}");
+            assert!(self.0.world().now() < deadline, "{description}: not within {MAX_WAIT:?}");
             thread::sleep(Duration::from_millis(10));
         }
     }
@@ -194,113 +192,113 @@ pub fn is_root() -> bool {
 }
 
 /// Turns a claim request into request number `req_no` of a waiter.
-pub fn asking(request: Request, no: ReqNo) -> Request {
-    let ask = ClaimOptions { no, first: no.0 <= 1, wait: true, spare: 0 };
-    Request { number: no, operation: Operation::Claim(ask), ..request }
+pub fn as_waiter(request: Request, req_no: ReqNo) -> Request {
+    let options = ClaimOptions { no: req_no, first: req_no.0 <= 1, wait: true, spare: 0 };
+    Request { number: req_no, operation: Operation::Claim(options), ..request }
 }
 
-pub fn release(resource: &str, claim: ClaimId, mode: ReleaseMode) -> Request {
-    Request::new(name(resource), claim, lasting(), Operation::Release(mode))
+pub fn release_request(resource: &str, claim: ClaimId, mode: ReleaseMode) -> Request {
+    Request::new(name(resource), claim, long_terms(), Operation::Release(mode))
 }
 
 #[derive(Debug)]
 pub struct Client {
     pub engine: Requester,
-    pub notices: UnboundedReceiver<Event>,
-    pub world: World,
+    pub events: UnboundedReceiver<Event>,
+    pub runtime: World,
     id: u64,
 }
 
 impl Client {
-    fn open(path: &Path, world: World, label: &str) -> Result<Client, Error> {
-        let about = ClientInfo {
+    fn open(path: &Path, runtime: World, label: &str) -> Result<Client, Error> {
+        let info = ClientInfo {
             host: "host".into(),
             pid: std::process::id(),
             program: "test".into(),
             label: Some(label.into()),
         };
-        let id = world.random();
+        let id = runtime.random();
         let open = |context| async move {
             SqliteEngine::open(&format!("sqlite:{}", path.display()), context)
         };
         // Opening a file awaits nothing.
-        let opened = Requester::open((&world, id, about), open)
+        let opened = Requester::open((&runtime, id, info), open)
             .now_or_never()
             .expect("it is opened at once");
-        let (engine, notices) = opened?;
-        Ok(Client { notices, engine, world, id })
+        let (engine, events) = opened?;
+        Ok(Client { events, engine, runtime, id })
     }
 
     pub fn fresh_claim(&self) -> ClaimId {
-        ClaimId::new(self.id, self.world.random())
+        ClaimId::new(self.id, self.runtime.random())
     }
 
     /// Returns a deadline for a request that should get its reply immediately.
-    pub fn soon(&self) -> Instant {
-        self.world.now() + PATIENCE
+    pub fn deadline(&self) -> Instant {
+        self.runtime.now() + MAX_WAIT
     }
 
     /// Returns the first request of a new claim that does not wait.
-    pub fn call(&self, resource: &str, terms: LeaseTerms) -> Request {
-        let ask = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
-        Request::new(name(resource), self.fresh_claim(), terms, Operation::Claim(ask))
+    pub fn new_claim(&self, resource: &str, terms: LeaseTerms) -> Request {
+        let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
+        Request::new(name(resource), self.fresh_claim(), terms, Operation::Claim(options))
     }
 
     pub async fn try_claim(&self, resource: &str, terms: LeaseTerms) -> ClaimReply {
-        self.engine.claim(self.call(resource, terms)).await.unwrap()
+        self.engine.claim(self.new_claim(resource, terms)).await.unwrap()
     }
 
     /// Claims a resource that must be free.
-    pub async fn granted(&self, resource: &str, terms: LeaseTerms) -> ClaimId {
+    pub async fn must_claim(&self, resource: &str, terms: LeaseTerms) -> ClaimId {
         match self.try_claim(resource, terms).await {
             ClaimReply::Granted(grant) => grant.claim,
             other => panic!("{resource} must be free, got {other:?}"),
         }
     }
 
-    pub async fn until_granted(&self, resource: &str, terms: LeaseTerms) {
-        let deadline = self.soon();
+    pub async fn claim_until_granted(&self, resource: &str, terms: LeaseTerms) {
+        let deadline = self.deadline();
         while !matches!(self.try_claim(resource, terms).await, ClaimReply::Granted(_)) {
-            assert!(self.world.now() < deadline, "{resource} was not granted");
+            assert!(self.runtime.now() < deadline, "{resource} was not granted");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
     pub async fn release(&self, resource: &str, claim: ClaimId) -> ReleaseReply {
-        let call = release(resource, claim, ReleaseMode::Own { keep: Duration::ZERO });
-        self.engine.release(call).await.unwrap()
+        let request = release_request(resource, claim, ReleaseMode::Own { keep: Duration::ZERO });
+        self.engine.release(request).await.unwrap()
     }
 
-    pub async fn hear_grant(&mut self) -> Grant {
+    pub async fn recv_grant(&mut self) -> Grant {
         loop {
-            if let Event::Granted(grant) = self.hear(PATIENCE).await.expect("a grant is pushed") {
+            if let Event::Granted(grant) = self.recv(MAX_WAIT).await.expect("a grant is pushed") {
                 return grant;
             }
         }
     }
 
-    async fn hear(&mut self, patience: Duration) -> Option<Event> {
-        tokio::time::timeout(patience, self.notices.recv()).await.ok().flatten()
+    async fn recv(&mut self, timeout: Duration) -> Option<Event> {
+        tokio::time::timeout(timeout, self.events.recv()).await.ok().flatten()
     }
 
     /// Waits for a grant as the driver does. Returns the claim and its deadline on the local clock.
     async fn acquire(&mut self, resource: &str, terms: LeaseTerms) -> (ClaimId, Instant) {
-        let mut call = self.call(resource, terms);
-        let mut sent = Vec::new();
+        let mut request = self.new_claim(resource, terms);
+        let mut send_times = Vec::new();
         loop {
-            let no = ReqNo(u32::try_from(sent.len()).unwrap());
-            call = asking(call, no);
-            sent.push(self.world.now());
-            if let ClaimReply::Granted(_) = self.engine.claim(call.clone()).await.unwrap() {
-                return (call.claim, sent[sent.len() - 1] + terms.ttl);
+            let req_no = ReqNo(u32::try_from(send_times.len()).unwrap());
+            request = as_waiter(request, req_no);
+            send_times.push(self.runtime.now());
+            if let ClaimReply::Granted(_) = self.engine.claim(request.clone()).await.unwrap() {
+                return (request.claim, send_times[send_times.len() - 1] + terms.ttl);
             }
-            let beat = self.world.now() + terms.place_margin;
-            while let Some(notice) = self.hear(beat.since(self.world.now())).await {
-                match notice {
-                    Event::Granted(Grant { claim, bound: LeaseSpan::FromClaim(no), .. })
-                        if claim == call.claim =>
+            let heartbeat = self.runtime.now() + terms.place_margin;
+            while let Some(event) = self.recv(heartbeat.since(self.runtime.now())).await {
+                match event {
+                    Event::Granted(Grant { claim, bound: LeaseSpan::FromClaim(n), .. })
+                        if claim == request.claim =>
                     {
-                        return (claim, sent[no.0 as usize] + terms.place_life);
+                        return (claim, send_times[n.0 as usize] + terms.place_life);
                     }
                     _ => {}
                 }
@@ -313,7 +311,7 @@ impl Client {
 pub struct Process {
     child: Child,
     lines: Receiver<String>,
-    heard: Vec<String>,
+    skipped_lines: Vec<String>,
 }
 
 impl Process {
@@ -321,11 +319,11 @@ impl Process {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (sink, lines) = channel();
+        let (sender, lines) = channel();
         thread::spawn(move || {
-            stderr.lines().map_while(Result::ok).all(|line| sink.send(line).is_ok())
+            stderr.lines().map_while(Result::ok).all(|line| sender.send(line).is_ok())
         });
-        Process { child, lines, heard: Vec::new() }
+        Process { child, lines, skipped_lines: Vec::new() }
     }
 
     pub fn id(&self) -> u32 {
@@ -333,31 +331,31 @@ impl Process {
     }
 
     /// Waits until the process reports `key`, and returns the rest of that line.
-    pub fn told(&mut self, what: &str) -> String {
+    pub fn read_report(&mut self, key: &str) -> String {
         loop {
-            let line = self.lines.recv_timeout(PATIENCE);
+            let line = self.lines.recv_timeout(MAX_WAIT);
             let line = line.unwrap_or_else(|_| {
-                panic!("the process did not report {what}; it printed {:#?}", self.heard)
+                panic!("the process did not report {key}; it printed {:#?}", self.skipped_lines)
             });
-            if let Some(("", told)) = line.split_once(&format!("> {what} ")) {
-                return told.into();
+            if let Some(("", value)) = line.split_once(&format!("> {key} ")) {
+                return value.into();
             }
-            self.heard.push(line);
+            self.skipped_lines.push(line);
         }
     }
 
-    pub fn told_number(&mut self, what: &str) -> u64 {
-        self.told(what).parse().unwrap()
+    pub fn read_number(&mut self, key: &str) -> u64 {
+        self.read_report(key).parse().unwrap()
     }
 
     /// Waits for the process to exit, and returns whether it succeeded.
-    pub fn is_well(&mut self) -> bool {
+    pub fn wait_success(&mut self) -> bool {
         let status = self.child.wait().unwrap();
         assert_eq!(status.signal(), None);
         status.success()
     }
 
-    pub fn let_go(&mut self) {
+    pub fn close_stdin(&mut self) {
         drop(self.child.stdin.take());
     }
 
@@ -377,24 +375,24 @@ impl Drop for Process {
 
 /// Runs the job that the environment names, if [`TestDb::spawn`] started this process.
 pub fn run_job() {
-    let Ok(job) = env::var(JOB) else { return };
-    let path = PathBuf::from(env::var_os(DATABASE).unwrap());
+    let Ok(job) = env::var(JOB_VAR) else { return };
+    let path = PathBuf::from(env::var_os(DATABASE_VAR).unwrap());
     let (job, argument) = job.split_once(' ').unwrap_or((&job, ""));
     let client = Client::open(&path, World::with_thread("worker").unwrap(), "worker");
     let client = match client {
         Ok(client) => client,
-        Err(error) => return tell("error", &format!("{:?}", error.kind())),
+        Err(error) => return report("error", &format!("{:?}", error.kind())),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         match job {
-            "open" => tell("error", "none"),
+            "open" => report("error", "none"),
             "hold" => hold(client, argument).await,
-            "try" => attempt(&client, argument).await,
-            "fill" => fill(&client).await,
+            "try" => try_once(&client, argument).await,
+            "fill" => fill_disk(&client).await,
             "queue" => queue(&client, argument).await,
-            "contend" => contend(client, &path, millis(argument)).await,
-            "hammer" => hammer(&client, millis(argument)).await,
+            "contend" => contend(client, &path, parse_millis(argument)).await,
+            "hammer" => hammer(&client, parse_millis(argument)).await,
             _ => panic!("no job {job}"),
         }
     });
@@ -402,101 +400,102 @@ pub fn run_job() {
 
 /// Holds the lock until stdin is closed, and reports revocations meanwhile.
 async fn hold(client: Client, resource: &str) {
-    let claim = client.granted(resource, brief_for("forgotten", resource)).await;
-    tell("granted", &claim.to_string());
-    let mut notices = client.notices;
+    let claim = client.must_claim(resource, terms_for("forgotten", resource)).await;
+    report("granted", &claim.to_string());
+    let mut events = client.events;
     thread::spawn(move || {
-        while let Some(notice) = notices.blocking_recv() {
-            if let Event::Revoked(claim) = notice {
-                tell("revoked", &claim.to_string());
+        while let Some(event) = events.blocking_recv() {
+            if let Event::Revoked(claim) = event {
+                report("revoked", &claim.to_string());
             }
         }
     });
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
-    let call = release(resource, claim, ReleaseMode::Own { keep: Duration::ZERO });
-    client.engine.release(call).await.unwrap();
+    let request = release_request(resource, claim, ReleaseMode::Own { keep: Duration::ZERO });
+    client.engine.release(request).await.unwrap();
     client.engine.close().await.unwrap();
 }
 
-fn brief_for(special: &str, resource: &str) -> LeaseTerms {
-    if resource == special { brief() } else { lasting() }
+fn terms_for(short_lived: &str, resource: &str) -> LeaseTerms {
+    if resource == short_lived { short_terms() } else { long_terms() }
 }
 
 /// Claims once, and keeps the lock if it gets it.
-async fn attempt(client: &Client, resource: &str) {
-    match client.try_claim(resource, lasting()).await {
-        ClaimReply::Granted(_) => tell("reply", "granted"),
-        ClaimReply::Busy(_) => tell("reply", "busy"),
+async fn try_once(client: &Client, resource: &str) {
+    match client.try_claim(resource, long_terms()).await {
+        ClaimReply::Granted(_) => report("reply", "granted"),
+        ClaimReply::Busy(_) => report("reply", "busy"),
         other => panic!("{other:?}"),
     }
     client.engine.close().await.unwrap();
 }
 
 /// Claims new resources until a claim fails, and reports the error and the number of grants.
-async fn fill(client: &Client) {
+async fn fill_disk(client: &Client) {
     let mut held = Vec::new();
     let error = loop {
-        let call = client.call(&format!("{}:{}", held.len(), "x".repeat(400)), lasting());
-        held.push((call.resource.clone(), call.claim));
-        match client.engine.claim(call).await {
+        let request =
+            client.new_claim(&format!("{}:{}", held.len(), "x".repeat(400)), long_terms());
+        held.push((request.resource.clone(), request.claim));
+        match client.engine.claim(request).await {
             Ok(ClaimReply::Granted(_)) => {}
             Ok(other) => panic!("{other:?}"),
             Err(error) => break error,
         }
     };
-    tell("error", &format!("{:?}", error.kind()));
-    tell("granted", &format!("{}", held.len() - 1));
+    report("error", &format!("{:?}", error.kind()));
+    report("granted", &format!("{}", held.len() - 1));
 }
 
 /// Queues for the lock, and waits to be killed.
 async fn queue(client: &Client, resource: &str) {
-    let call = asking(client.call(resource, lasting()), ReqNo(1));
-    assert!(matches!(client.engine.claim(call).await.unwrap(), ClaimReply::Queued(_)));
-    tell("queued", "");
-    thread::sleep(PATIENCE * 10);
+    let request = as_waiter(client.new_claim(resource, long_terms()), ReqNo(1));
+    assert!(matches!(client.engine.claim(request).await.unwrap(), ClaimReply::Queued(_)));
+    report("queued", "");
+    thread::sleep(MAX_WAIT * 10);
 }
 
 /// Takes turns with other processes. Panics if two of them hold the lock at once.
-async fn contend(mut client: Client, path: &Path, span: Duration) {
-    let inside =
+async fn contend(mut client: Client, path: &Path, duration: Duration) {
+    let witness =
         File::options().create(true).append(true).open(path.with_file_name("inside")).unwrap();
-    let until = client.world.now() + span;
+    let end = client.runtime.now() + duration;
     let mut turns = 0;
-    tell("ready", "");
-    while client.world.now() < until {
+    report("ready", "");
+    while client.runtime.now() < end {
         let (claim, deadline) = client.acquire("contended", terms(Duration::from_secs(3))).await;
         // If the process is killed, the kernel releases this file lock before the lease expires.
-        let alone = flock(&inside, FlockOperation::NonBlockingLockExclusive).is_ok();
-        assert!(alone || client.world.now() >= deadline, "another process holds the lock");
-        if alone {
-            tokio::time::sleep(Duration::from_micros(client.world.random() % 300)).await;
-            flock(&inside, FlockOperation::Unlock).unwrap();
+        let is_alone = flock(&witness, FlockOperation::NonBlockingLockExclusive).is_ok();
+        assert!(is_alone || client.runtime.now() >= deadline, "another process holds the lock");
+        if is_alone {
+            tokio::time::sleep(Duration::from_micros(client.runtime.random() % 300)).await;
+            flock(&witness, FlockOperation::Unlock).unwrap();
         }
         client.release("contended", claim).await;
         turns += 1;
     }
     client.engine.close().await.unwrap();
-    tell("turns", &format!("{turns}"));
+    report("turns", &format!("{turns}"));
 }
 
 /// Claims and releases its own resource in a tight loop.
-async fn hammer(client: &Client, span: Duration) {
+async fn hammer(client: &Client, duration: Duration) {
     let resource = format!("of {}", std::process::id());
-    let until = client.world.now() + span;
+    let end = client.runtime.now() + duration;
     let mut cycles = 0;
-    while client.world.now() < until {
-        let claim = client.granted(&resource, lasting()).await;
+    while client.runtime.now() < end {
+        let claim = client.must_claim(&resource, long_terms()).await;
         client.release(&resource, claim).await;
         cycles += 1;
     }
     client.engine.close().await.unwrap();
-    tell("cycles", &format!("{cycles}"));
+    report("cycles", &format!("{cycles}"));
 }
 
-fn tell(what: &str, value: &str) {
-    eprintln!("> {what} {value}");
+fn report(key: &str, value: &str) {
+    eprintln!("> {key} {value}");
 }
 
-fn millis(argument: &str) -> Duration {
+fn parse_millis(argument: &str) -> Duration {
     Duration::from_millis(argument.parse().unwrap())
 }
