@@ -1,18 +1,18 @@
 //! `leasehold bench` reports consistent results, detects violations and cleans up after itself.
 
 use crate::support::server::Server;
-use crate::support::{Place, children, code, err, out, until};
+use crate::support::{TestDir, children, code, err, out, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
 use std::process::Output;
 
 /// A short sale. The short TTL keeps a killed holder from blocking the lock for long.
-const SALE: [&str; 9] =
+const VERIFY_ARGS: [&str; 9] =
     ["bench", "--verify", "--buyers", "4", "--stock", "60", "--ttl", "500ms", "--json"];
 
-fn sale<'a>(url: &'a str, more: &[&'a str]) -> Vec<&'a str> {
-    SALE.iter().copied().chain(["--url", url]).chain(more.iter().copied()).collect()
+fn verify_args<'a>(url: &'a str, extra: &[&'a str]) -> Vec<&'a str> {
+    VERIFY_ARGS.iter().copied().chain(["--url", url]).chain(extra.iter().copied()).collect()
 }
 
 fn json(output: &Output) -> Value {
@@ -20,8 +20,8 @@ fn json(output: &Output) -> Value {
 }
 
 /// Waits until only the permanent token counter is left. The keys of killed clients expire.
-fn until_clean(server: &Server) {
-    until("an empty server", || {
+fn wait_until_clean(server: &Server) {
+    wait_for("an empty server", || {
         let keys = server.keys();
         keys.iter().all(|key| key.ends_with("token")).then_some(())
     });
@@ -31,76 +31,84 @@ fn numbers<'a>(value: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = f64> 
     keys.iter().map(move |key| value[*key].as_f64().unwrap_or_else(|| panic!("{key} in {value}")))
 }
 
-fn measured(place: &Place, url: &str) {
-    let output = place.output(&["bench", "--url", url, "--tasks", "3", "--seconds", "1", "--json"]);
+fn check_benchmark(dir: &TestDir, url: &str) {
+    let output = dir.output(&["bench", "--url", url, "--tasks", "3", "--seconds", "1", "--json"]);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{output:?}");
-    let found = json(&output);
+    let report = json(&output);
     assert_eq!(
-        (&found["store"], &found["tasks"], &found["clients"]),
+        (&report["store"], &report["tasks"], &report["clients"]),
         (&url.into(), &3.into(), &2.into())
     );
     assert_eq!(
-        (&found["overlaps"], &found["tokens_out_of_order"]),
+        (&report["overlaps"], &report["tokens_out_of_order"]),
         (&0.into(), &0.into()),
-        "{found}"
+        "{report}"
     );
-    let (own, one, pass) = (&found["uncontended"], &found["contended"], &found["hand_off"]);
-    for (counted, rate) in
-        [(&own["cycles"], &own["cycles_per_s"]), (&one["hand_offs"], &one["hand_offs_per_s"])]
-    {
-        let (counted, rate) = (counted.as_f64().unwrap(), rate.as_f64().unwrap());
+    let (uncontended, contended, hand_off) =
+        (&report["uncontended"], &report["contended"], &report["hand_off"]);
+    for (count, rate) in [
+        (&uncontended["cycles"], &uncontended["cycles_per_s"]),
+        (&contended["hand_offs"], &contended["hand_offs_per_s"]),
+    ] {
+        let (count, rate) = (count.as_f64().unwrap(), rate.as_f64().unwrap());
         // Each measurement lasts at least one second.
-        assert!(counted > 0.0 && rate > 0.0 && rate <= counted + 0.1, "{found}");
+        assert!(count > 0.0 && rate > 0.0 && rate <= count + 0.1, "{report}");
     }
-    assert!(pass["count"].as_u64().unwrap() > 0, "{found}");
-    let jain = one["jain"].as_f64().unwrap();
-    assert!((0.33..=1.0).contains(&jain), "{found}");
-    for spread in [&own["acquire_us"], &own["release_us"], &one["wait_us"], &pass["latency_us"]] {
-        let all: Vec<f64> = numbers(spread, &["p50", "p90", "p99", "p99_9", "max"]).collect();
-        assert!(all[0] > 0.0 && all.is_sorted(), "{spread}");
+    assert!(hand_off["count"].as_u64().unwrap() > 0, "{report}");
+    let jain = contended["jain"].as_f64().unwrap();
+    assert!((0.33..=1.0).contains(&jain), "{report}");
+    for latency in [
+        &uncontended["acquire_us"],
+        &uncontended["release_us"],
+        &contended["wait_us"],
+        &hand_off["latency_us"],
+    ] {
+        let percentiles: Vec<f64> =
+            numbers(latency, &["p50", "p90", "p99", "p99_9", "max"]).collect();
+        assert!(percentiles[0] > 0.0 && percentiles.is_sorted(), "{latency}");
     }
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_server_is_measured_and_left_as_it_was() {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
-    measured(&place, &server.url());
-    until_clean(&server);
+fn measures_redis_and_leaves_no_keys() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    check_benchmark(&dir, &server.url());
+    wait_until_clean(&server);
 }
 
 #[test]
-fn a_file_and_a_memory_are_measured() {
-    let place = Place::new();
-    measured(&place, &place.url());
-    measured(&place, "memory:");
-    assert_eq!(out(&place.output(&["list"])), "no lock is held or waited for\n");
+fn measures_sqlite_and_memory() {
+    let dir = TestDir::new();
+    check_benchmark(&dir, &dir.url());
+    check_benchmark(&dir, "memory:");
+    assert_eq!(out(&dir.output(&["list"])), "no lock is held or waited for\n");
 }
 
 #[test]
-fn people_get_a_table_and_a_verdict() {
-    let place = Place::new();
-    let output = place.output(&["bench", "--url", "memory:", "--seconds", "0.1"]);
+fn text_output_has_table_and_verdict() {
+    let dir = TestDir::new();
+    let output = dir.output(&["bench", "--url", "memory:", "--seconds", "0.1"]);
     let text = out(&output);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
-    for word in
+    for expected in
         ["cycles/s", "hand-offs/s", "fairness", "P99.9", "wait in line", "no two held at once"]
     {
-        assert!(text.contains(word), "{word} in {text}");
+        assert!(text.contains(expected), "{expected} in {text}");
     }
 }
 
 /// Without the token check, the paused holder resells items that others have already sold.
-fn sells_exactly_the_stock(place: &Place, url: &str) {
-    let output = place.output(&sale(url, &[]));
-    let found = json(&output);
+fn check_exact_sale(dir: &TestDir, url: &str) {
+    let output = dir.output(&verify_args(url, &[]));
+    let report = json(&output);
     assert_eq!(
-        (code(&output), err(&output).as_str(), &found["ok"]),
+        (code(&output), err(&output).as_str(), &report["ok"]),
         (0, "", &true.into()),
-        "{found}"
+        "{report}"
     );
-    let (checked, unchecked) = (&found["runs"][0], &found["runs"][1]);
+    let (checked, unchecked) = (&report["runs"][0], &report["runs"][1]);
     for (key, expected) in [
         ("sold", 60),
         ("oversold", 0),
@@ -131,33 +139,33 @@ fn sells_exactly_the_stock(place: &Place, url: &str) {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn leasehold_on_a_server_sells_exactly_the_stock() {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
-    sells_exactly_the_stock(&place, &server.url());
-    until_clean(&server);
+fn leasehold_on_redis_sells_exactly_the_stock() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    check_exact_sale(&dir, &server.url());
+    wait_until_clean(&server);
 }
 
 #[test]
-fn leasehold_on_a_file_sells_exactly_the_stock() {
-    let place = Place::new();
-    sells_exactly_the_stock(&place, &place.url());
-    assert_eq!(out(&place.output(&["list"])), "no lock is held or waited for\n");
+fn leasehold_on_sqlite_sells_exactly_the_stock() {
+    let dir = TestDir::new();
+    check_exact_sale(&dir, &dir.url());
+    assert_eq!(out(&dir.output(&["list"])), "no lock is held or waited for\n");
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn textbook_protocols_that_expire_oversell() {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
+fn textbook_protocols_with_expiry_oversell() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
     for protocol in ["setnx-expire", "set-nx-ex"] {
-        let output = place.output(&sale(&server.url(), &["--protocol", protocol]));
-        let found = json(&output);
-        let run = &found["runs"][0];
+        let output = dir.output(&verify_args(&server.url(), &["--protocol", protocol]));
+        let report = json(&output);
+        let run = &report["runs"][0];
         assert_eq!(
-            (code(&output), &found["ok"], found["runs"].as_array().unwrap().len()),
+            (code(&output), &report["ok"], report["runs"].as_array().unwrap().len()),
             (1, &false.into(), 1),
-            "{found}"
+            "{report}"
         );
         assert_eq!((&run["protocol"], &run["stuck"]), (&protocol.into(), &false.into()), "{run}");
         assert!(run["oversold"].as_u64() >= Some(1), "{run}");
@@ -169,30 +177,37 @@ fn textbook_protocols_that_expire_oversell() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn on_several_servers_leasehold_sells_exactly_the_stock_and_the_published_algorithm_oversells() {
-    let place = Place::new();
-    let servers = [0; 3].map(|_| Server::start(&place, &[]));
+fn published_redlock_oversells_and_leasehold_does_not() {
+    let dir = TestDir::new();
+    let servers = [0; 3].map(|_| Server::start(&dir, &[]));
     let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
     let url = format!("redlock://{}", hosts.join(","));
-    let ours = json(&place.output(&sale(&url, &[])));
-    assert_eq!((&ours["ok"], &ours["runs"][0]["oversold"]), (&true.into(), &0.into()), "{ours}");
-    assert!(ours["runs"][0]["fenced"].as_u64() >= Some(1), "{ours}");
-    let theirs = json(&place.output(&sale(&url, &["--protocol", "redlock"])));
-    assert!(theirs["ok"] == false && theirs["runs"][0]["oversold"].as_u64() >= Some(1), "{theirs}");
+    let report = json(&dir.output(&verify_args(&url, &[])));
+    assert_eq!(
+        (&report["ok"], &report["runs"][0]["oversold"]),
+        (&true.into(), &0.into()),
+        "{report}"
+    );
+    assert!(report["runs"][0]["fenced"].as_u64() >= Some(1), "{report}");
+    let redlock = json(&dir.output(&verify_args(&url, &["--protocol", "redlock"])));
+    assert!(
+        redlock["ok"] == false && redlock["runs"][0]["oversold"].as_u64() >= Some(1),
+        "{redlock}"
+    );
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_textbook_protocol_without_expiry_stands_still_after_the_first_death() {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
-    let output = place.output(&sale(&server.url(), &["--protocol", "setnx"]));
-    let found = json(&output);
-    let run = &found["runs"][0];
+fn textbook_protocol_without_expiry_stalls_after_kill() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    let output = dir.output(&verify_args(&server.url(), &["--protocol", "setnx"]));
+    let report = json(&output);
+    let run = &report["runs"][0];
     assert_eq!(
         (code(&output), &run["stuck"], &run["killed"]),
         (1, &true.into(), &1.into()),
-        "{found}"
+        "{report}"
     );
     assert!(run["oversold"] == 0 && run["sold"].as_u64().unwrap() < 60, "{run}");
     assert_eq!(server.keys(), [""; 0]);
@@ -200,11 +215,13 @@ fn a_textbook_protocol_without_expiry_stands_still_after_the_first_death() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn nothing_is_found_where_nothing_goes_wrong() {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
-    let output =
-        place.output(&sale(&server.url(), &["--protocol", "setnx", "--kill", "0", "--pause", "0"]));
+fn verify_passes_without_injected_faults() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    let output = dir.output(&verify_args(
+        &server.url(),
+        &["--protocol", "setnx", "--kill", "0", "--pause", "0"],
+    ));
     let run = &json(&output)["runs"][0];
     assert_eq!(
         (code(&output), &run["ok"], &run["sold"], &run["overlaps"]),
@@ -214,9 +231,9 @@ fn nothing_is_found_where_nothing_goes_wrong() {
 }
 
 #[test]
-fn the_verdict_is_told_to_people() {
-    let place = Place::new();
-    let output = place.output(&[
+fn verify_prints_its_verdict_as_text() {
+    let dir = TestDir::new();
+    let output = dir.output(&[
         "bench",
         "--verify",
         "--processes",
@@ -230,61 +247,62 @@ fn the_verdict_is_told_to_people() {
     ]);
     let text = out(&output);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{text}");
-    for word in [
+    for expected in [
         "tokens checked",
         "tokens not checked",
         "20 of 20",
         "sold exactly the stock",
         "OVERSOLD: item ",
     ] {
-        assert!(text.contains(word), "{word} in {text}");
+        assert!(text.contains(expected), "{expected} in {text}");
     }
 }
 
 #[test]
-fn bad_usage_says_what_is_wrong() {
-    let place = Place::new();
-    let wrong = |words: &[&str], says: &str| {
-        let output = place.output(&[&["bench"], words].concat());
-        assert_eq!(code(&output), 64, "{words:?}: {output:?}");
-        assert!(err(&output).contains(says), "{words:?}: {}", err(&output));
+fn usage_errors_name_the_problem() {
+    let dir = TestDir::new();
+    let assert_rejected = |args: &[&str], expected: &str| {
+        let output = dir.output(&[&["bench"], args].concat());
+        assert_eq!(code(&output), 64, "{args:?}: {output:?}");
+        assert!(err(&output).contains(expected), "{args:?}: {}", err(&output));
     };
     for protocol in ["setnx", "setnx-expire", "set-nx-ex"] {
-        wrong(&["--verify", "--protocol", protocol], "needs a Redis server");
+        assert_rejected(&["--verify", "--protocol", protocol], "needs a Redis server");
     }
-    wrong(&["--verify", "--protocol", "nope"], "invalid value");
-    wrong(&["--verify", "--url", "memory:"], "lives in one process");
-    wrong(&["--verify", "--processes", "3"], "at least 4 --processes");
-    wrong(&["--verify", "--tasks", "3"], "cannot be used with");
-    wrong(&["--protocol", "setnx"], "--verify");
-    wrong(&["--seconds", "0"], "at least 0.05");
-    wrong(&["--clients", "1"], "--clients");
-    wrong(&["--ttl", "10ms"], "ttl must be at least 400ms");
-    wrong(&["--url", "nope://x"], "unknown URL scheme");
+    assert_rejected(&["--verify", "--protocol", "nope"], "invalid value");
+    assert_rejected(&["--verify", "--url", "memory:"], "lives in one process");
+    assert_rejected(&["--verify", "--processes", "3"], "at least 4 --processes");
+    assert_rejected(&["--verify", "--tasks", "3"], "cannot be used with");
+    assert_rejected(&["--protocol", "setnx"], "--verify");
+    assert_rejected(&["--seconds", "0"], "at least 0.05");
+    assert_rejected(&["--clients", "1"], "--clients");
+    assert_rejected(&["--ttl", "10ms"], "ttl must be at least 400ms");
+    assert_rejected(&["--url", "nope://x"], "unknown URL scheme");
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_store_that_is_not_there_or_refuses_has_its_exit_code() {
-    let place = Place::new();
-    let server = Server::start(&place, &["--requirepass", "hunter2"]);
-    let wrong = server.url().replace("//", "//:wrong@");
-    for words in
+fn unreachable_store_exits_69_and_bad_password_77() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &["--requirepass", "hunter2"]);
+    let wrong_url = server.url().replace("//", "//:wrong@");
+    for args in
         [&["bench"][..], &["bench", "--verify"], &["bench", "--verify", "--protocol", "set-nx-ex"]]
     {
-        for (url, expected) in [("redis://127.0.0.1:1", 69), (&server.url(), 77), (&wrong, 77)] {
-            let output = place.output(&[words, &["--url", url]].concat());
-            assert_eq!(code(&output), expected, "{words:?} {url}: {output:?}");
+        for (url, expected) in [("redis://127.0.0.1:1", 69), (&server.url(), 77), (&wrong_url, 77)]
+        {
+            let output = dir.output(&[args, &["--url", url]].concat());
+            assert_eq!(code(&output), expected, "{args:?} {url}: {output:?}");
             assert!(!err(&output).contains("wrong@"), "{}", err(&output));
         }
     }
-    let good = server.url().replace("//", "//:hunter2@");
-    let output =
-        place.output(&sale(&good, &["--protocol", "setnx", "--kill", "0", "--pause", "0"]));
+    let good_url = server.url().replace("//", "//:hunter2@");
+    let output = dir
+        .output(&verify_args(&good_url, &["--protocol", "setnx", "--kill", "0", "--pause", "0"]));
     assert_eq!((code(&output), out(&output).contains("hunter2")), (0, false), "{output:?}");
 }
 
-fn command_lines(pid: i32) -> Vec<String> {
+fn buyer_cmdlines(pid: i32) -> Vec<String> {
     let read =
         |child: i32| fs::read_to_string(format!("/proc/{child}/cmdline")).unwrap_or_default();
     children(pid).into_iter().map(read).filter(|line| line.contains("__buyers")).collect()
@@ -292,32 +310,32 @@ fn command_lines(pid: i32) -> Vec<String> {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_signal_ends_all_processes_and_leaves_nothing_in_the_store() {
-    let place = Place::new();
-    let server = Server::start(&place, &["--requirepass", "hunter2"]);
+fn signal_stops_all_buyers_and_leaves_no_keys() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &["--requirepass", "hunter2"]);
     let url = server.url().replace("//", "//:hunter2@");
-    let clean = || {
-        until("an empty server", || {
+    let wait_for_cleanup = || {
+        wait_for("an empty server", || {
             (!server.query_as("hunter2", "KEYS *").contains("bench")).then_some(())
         })
     };
     for (signal, expected) in [("INT", Some(130)), ("TERM", Some(143)), ("KILL", None)] {
-        let mut command = place
+        let mut command = dir
             .leasehold(&["bench", "--verify", "--stock", "1000000", "--kill", "0", "--pause", "0"]);
         command.env("LEASEHOLD_URL", &url);
-        let mut bench = place.start_command("bench", command);
-        until("a sale", || server.query_as("hunter2", "KEYS *").contains("bench").then_some(()));
-        let lines = until("all processes", || {
-            Some(command_lines(bench.pid())).filter(|lines| lines.len() == 4)
+        let mut bench = dir.start_command("bench", command);
+        wait_for("a sale", || server.query_as("hunter2", "KEYS *").contains("bench").then_some(()));
+        let lines = wait_for("all processes", || {
+            Some(buyer_cmdlines(bench.pid())).filter(|lines| lines.len() == 4)
         });
         assert!(lines.iter().all(|line| !line.contains("hunter2")), "{lines:?}");
         let processes = children(bench.pid());
         bench.signal(signal);
-        assert_eq!(bench.end().code(), expected, "{}", place.read("bench.err"));
+        assert_eq!(bench.wait().code(), expected, "{}", dir.read("bench.err"));
         let is_alive = |pid: &i32| is_buyer(*pid);
-        until("all buyers to exit", || (!processes.iter().any(is_alive)).then_some(()));
-        assert_eq!(place.read("bench.out"), "");
-        clean();
+        wait_for("all buyers to exit", || (!processes.iter().any(is_alive)).then_some(()));
+        assert_eq!(dir.read("bench.out"), "");
+        wait_for_cleanup();
     }
 }
 
@@ -330,16 +348,18 @@ fn is_buyer(pid: i32) -> bool {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_measurement_that_is_interrupted_leaves_nothing() {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
+fn interrupted_benchmark_leaves_no_keys() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
     let url = server.url();
-    let mut bench = place.start("bench", &["bench", "--seconds", "60", "--url", &url]);
-    until("the first keys", || server.keys().iter().any(|key| key.contains("bench")).then_some(()));
+    let mut bench = dir.start("bench", &["bench", "--seconds", "60", "--url", &url]);
+    wait_for("the first keys", || {
+        server.keys().iter().any(|key| key.contains("bench")).then_some(())
+    });
     bench.signal("INT");
     assert_eq!(
-        (bench.end().code(), place.read("bench.err").as_str()),
+        (bench.wait().code(), dir.read("bench.err").as_str()),
         (Some(130), "leasehold: ended by SIGINT\n")
     );
-    until_clean(&server);
+    wait_until_clean(&server);
 }

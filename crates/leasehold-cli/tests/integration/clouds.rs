@@ -1,6 +1,6 @@
 //! Object storage and Kubernetes: server failures, clock skew, and the documented recipes.
 
-use crate::support::{Place, Running, until};
+use crate::support::{Process, TestDir, wait_for};
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::MinioServer;
 use rustix::process::Signal;
@@ -10,43 +10,43 @@ use std::thread::sleep;
 use std::time::Duration;
 
 /// Appends the next number to a file. Two concurrent runs would append the same number.
-const COUNT: &str = "n=$(wc -l < numbers); sleep 0.02; echo $((n + 1)) >> numbers";
+const INCREMENT: &str = "n=$(wc -l < numbers); sleep 0.02; echo $((n + 1)) >> numbers";
 
-const COUNTER: &str =
+const COUNTER_LOOP: &str =
     r#"until test -e enough; do "$LEASEHOLD" run counter --ttl 2s -q -- sh -c "$COUNT"; done"#;
 
-const UNTIL_ENOUGH: &str = "until test -e enough; do sleep 0.05; done";
+const WAIT_FOR_STOP: &str = "until test -e enough; do sleep 0.05; done";
 
 /// Eight processes increment a counter under one lock while the fault is injected.
-fn counts(url: &str, disturb: impl FnOnce()) {
-    let place = Place::new();
-    std::fs::write(place.path("numbers"), "").unwrap();
-    let counter = |number: usize| -> Running {
+fn check_counter(url: &str, inject_fault: impl FnOnce()) {
+    let dir = TestDir::new();
+    std::fs::write(dir.path("numbers"), "").unwrap();
+    let start_counter = |number: usize| -> Process {
         let mut command = Command::new("sh");
-        command.args(["-c", COUNTER]).current_dir(place.path("")).env("COUNT", COUNT);
+        command.args(["-c", COUNTER_LOOP]).current_dir(dir.path("")).env("COUNT", INCREMENT);
         command.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold")).env("LEASEHOLD_URL", url);
-        place.start_command(&format!("counter{number}"), command)
+        dir.start_command(&format!("counter{number}"), command)
     };
-    let counters: Vec<Running> = (0..8).map(counter).collect();
-    let counted = || place.read("numbers").lines().count();
-    until("the first numbers", || (counted() > 5).then_some(()));
-    disturb();
-    let before = counted();
-    until("more numbers after the fault", || (counted() > before + 5).then_some(()));
-    std::fs::write(place.path("enough"), "").unwrap();
+    let counters: Vec<Process> = (0..8).map(start_counter).collect();
+    let count = || dir.read("numbers").lines().count();
+    wait_for("the first numbers", || (count() > 5).then_some(()));
+    inject_fault();
+    let before = count();
+    wait_for("more numbers after the fault", || (count() > before + 5).then_some(()));
+    std::fs::write(dir.path("enough"), "").unwrap();
     for mut counter in counters {
         // On a slow machine, a lease of 2 s can expire at any time.
-        assert!(matches!(counter.end().code(), Some(0 | 70)));
+        assert!(matches!(counter.wait().code(), Some(0 | 70)));
     }
-    let numbers = place.read("numbers");
-    let exact: Vec<String> = (1..=counted()).map(|number| number.to_string()).collect();
-    assert_eq!(numbers.lines().collect::<Vec<_>>(), exact);
+    let numbers = dir.read("numbers");
+    let expected: Vec<String> = (1..=count()).map(|number| number.to_string()).collect();
+    assert_eq!(numbers.lines().collect::<Vec<_>>(), expected);
 }
 
 #[test]
-fn a_counter_in_a_bucket_is_exact_though_the_server_dies_and_freezes() {
+fn counter_is_exact_when_s3_freezes_and_restarts() {
     let mut server = MinioServer::start();
-    counts(&server.url(), || {
+    check_counter(&server.url(), || {
         server.signal(Signal::STOP);
         sleep(Duration::from_secs(4));
         server.signal(Signal::CONT);
@@ -57,9 +57,9 @@ fn a_counter_in_a_bucket_is_exact_though_the_server_dies_and_freezes() {
 }
 
 #[test]
-fn a_counter_in_a_cluster_is_exact_though_the_server_dies_and_freezes() {
+fn counter_is_exact_when_kubernetes_freezes_and_restarts() {
     let mut server = KubeServer::start();
-    counts(&server.url(), || {
+    check_counter(&server.url(), || {
         server.signal(Signal::STOP);
         sleep(Duration::from_secs(4));
         server.signal(Signal::CONT);
@@ -69,121 +69,122 @@ fn a_counter_in_a_cluster_is_exact_though_the_server_dies_and_freezes() {
     });
 }
 
-fn an_hour_ahead(url: &str, words: &[&str]) -> (Option<i32>, String) {
-    let place = Place::new();
+fn run_an_hour_ahead(url: &str, args: &[&str]) -> (Option<i32>, String) {
+    let dir = TestDir::new();
     let mut command = Command::new("faketime");
     // Leases are measured on the monotonic clock, which is not shifted.
     command.args(["-m", "--exclude-monotonic", "-f", "+1h", env!("CARGO_BIN_EXE_leasehold")]);
-    let output = command.args(words).env("LEASEHOLD_URL", url).current_dir(place.path("")).output();
+    let output = command.args(args).env("LEASEHOLD_URL", url).current_dir(dir.path("")).output();
     let output = output.unwrap();
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
 #[test]
-fn a_host_whose_clock_is_wrong_is_told_so_by_a_bucket() {
+fn clock_skew_is_reported_on_s3() {
     let server = MinioServer::start();
-    let (code, told) = an_hour_ahead(&server.url(), &["run", "a", "--", "true"]);
+    let (code, stderr) = run_an_hour_ahead(&server.url(), &["run", "a", "--", "true"]);
     assert!(
-        code == Some(64) && told.contains("the clock of this host is wrong"),
-        "{code:?} {told}"
+        code == Some(64) && stderr.contains("the clock of this host is wrong"),
+        "{code:?} {stderr}"
     );
 }
 
 #[test]
-fn a_host_whose_clock_is_wrong_takes_turns_in_a_cluster() {
+fn clock_skew_does_not_break_exclusion_on_kubernetes() {
     let server = KubeServer::start();
-    let (place, url) = (Place::new(), server.url());
-    let leasehold = |words: &[&str]| {
-        let mut command = place.leasehold(words);
+    let (dir, url) = (TestDir::new(), server.url());
+    let leasehold = |args: &[&str]| {
+        let mut command = dir.leasehold(args);
         command.env("LEASEHOLD_URL", &url);
         command
     };
-    let mut held = place.start_command(
+    let mut holder = dir.start_command(
         "held",
-        leasehold(&["run", "a", "--", "sh", "-c", &format!("touch up; {UNTIL_ENOUGH}")]),
+        leasehold(&["run", "a", "--", "sh", "-c", &format!("touch up; {WAIT_FOR_STOP}")]),
     );
-    until("the command", || place.path("up").exists().then_some(()));
+    wait_for("the command", || dir.path("up").exists().then_some(()));
     for _ in 0..3 {
-        let (code, told) = an_hour_ahead(&url, &["run", "a", "--wait", "500ms", "--", "true"]);
+        let (code, stderr) =
+            run_an_hour_ahead(&url, &["run", "a", "--wait", "500ms", "--", "true"]);
         // On a busy machine, the server may not respond in time.
-        assert!(matches!(code, Some(69 | 75)), "{code:?} {told}");
+        assert!(matches!(code, Some(69 | 75)), "{code:?} {stderr}");
     }
-    std::fs::write(place.path("enough"), "").unwrap();
-    assert_eq!(held.end().code(), Some(0));
-    assert_eq!(an_hour_ahead(&url, &["run", "a", "--", "true"]).0, Some(0));
+    std::fs::write(dir.path("enough"), "").unwrap();
+    assert_eq!(holder.wait().code(), Some(0));
+    assert_eq!(run_an_hour_ahead(&url, &["run", "a", "--", "true"]).0, Some(0));
 }
 
 /// Returns a directory with programs that print their name and arguments.
-fn with_programs(names: &[&str]) -> Place {
-    let place = Place::new();
+fn dir_with_stubs(names: &[&str]) -> TestDir {
+    let dir = TestDir::new();
     for name in names {
-        let path = place.path(name);
+        let path = dir.path(name);
         std::fs::write(&path, "#!/bin/sh\necho \"$(basename \"$0\") $*\"\n").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold"), place.path("leasehold")).unwrap();
-    place
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold"), dir.path("leasehold")).unwrap();
+    dir
 }
 
 #[test]
-fn the_recipes_for_ci_do_what_they_say() {
+fn documented_ci_recipes_work() {
     let server = MinioServer::start();
     let document = include_str!("../../../../docs/guides/recipes-ci.md");
-    for beginning in ["        run: ", "    - "] {
-        let commands = document.lines().filter_map(|line| line.strip_prefix(beginning));
+    for prefix in ["        run: ", "    - "] {
+        let commands = document.lines().filter_map(|line| line.strip_prefix(prefix));
         let script = commands.map(|command| format!("({command})\n")).collect::<String>();
-        let place = with_programs(&["migrate", "terraform"]);
-        let path = format!("{}:{}", place.path("").display(), std::env::var("PATH").unwrap());
+        let dir = dir_with_stubs(&["migrate", "terraform"]);
+        let path = format!("{}:{}", dir.path("").display(), std::env::var("PATH").unwrap());
         let mut shell = Command::new("bash");
-        shell.args(["-e", "-c", &script]).current_dir(place.path("")).env("PATH", path);
+        shell.args(["-e", "-c", &script]).current_dir(dir.path("")).env("PATH", path);
         let output = shell.env("LEASEHOLD_URL", server.url()).output().unwrap();
-        let printed = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(printed, "migrate up\nterraform apply -auto-approve\n", "{script}");
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(stdout, "migrate up\nterraform apply -auto-approve\n", "{script}");
     }
 }
 
 /// Returns the document's manifest of this kind, and the arguments of its `command:`.
-fn command_of(document: &str, kind: &str) -> (String, Vec<String>) {
+fn manifest_and_command(document: &str, kind: &str) -> (String, Vec<String>) {
     let manifests = document.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let kind = format!("kind: {kind}\n");
     let manifest = manifests.into_iter().find(|manifest| manifest.contains(&kind)).unwrap();
     let command = manifest.lines().find_map(|line| line.trim().strip_prefix("command: [")).unwrap();
-    let words = command.trim_end_matches(']').split(", ").map(|word| word.trim_matches('"').into());
-    (manifest.to_owned(), words.collect())
+    let args = command.trim_end_matches(']').split(", ").map(|arg| arg.trim_matches('"').into());
+    (manifest.to_owned(), args.collect())
 }
 
 /// The API server accepts them, and only one replica runs the command at a time.
 #[test]
-fn the_manifests_do_what_they_say() {
+fn documented_kubernetes_manifests_work() {
     let (server, bucket) = (KubeServer::start(), MinioServer::start());
     let document = include_str!("../../../../docs/stores/kubernetes.md");
     for (kind, program, url) in
         [("Deployment", "worker", server.url()), ("CronJob", "report", bucket.url())]
     {
-        let (manifest, mut words) = command_of(document, kind);
+        let (manifest, mut args) = manifest_and_command(document, kind);
         server.apply("default", &manifest);
         // This is how long the other replicas wait in case the first one dies.
-        words.iter_mut().filter(|word| *word == "5m").for_each(|word| *word = "8s".to_owned());
-        let place = with_programs(&[program]);
-        let work = if kind == "CronJob" { "" } else { UNTIL_ENOUGH };
-        std::fs::write(place.path(program), format!("#!/bin/sh\necho run >> runs; {work}\n"))
+        args.iter_mut().filter(|arg| *arg == "5m").for_each(|arg| *arg = "8s".to_owned());
+        let dir = dir_with_stubs(&[program]);
+        let work = if kind == "CronJob" { "" } else { WAIT_FOR_STOP };
+        std::fs::write(dir.path(program), format!("#!/bin/sh\necho run >> runs; {work}\n"))
             .unwrap();
         let start = |replica: usize| {
-            let mut command = Command::new(place.path(&words[0]));
-            command.args(&words[1..]).current_dir(place.path("")).env("LEASEHOLD_URL", &url);
-            place.start_command(&format!("replica{replica}"), command)
+            let mut command = Command::new(dir.path(&args[0]));
+            command.args(&args[1..]).current_dir(dir.path("")).env("LEASEHOLD_URL", &url);
+            dir.start_command(&format!("replica{replica}"), command)
         };
-        let mut replicas: Vec<Running> = (0..3).map(start).collect();
+        let mut replicas: Vec<Process> = (0..3).map(start).collect();
         if kind == "CronJob" {
-            replicas.iter_mut().for_each(|replica| assert_eq!(replica.end().code(), Some(0)));
-            assert_eq!(place.read("runs"), "run\n", "one of the clusters runs the job");
+            replicas.iter_mut().for_each(|replica| assert_eq!(replica.wait().code(), Some(0)));
+            assert_eq!(dir.read("runs"), "run\n", "one of the clusters runs the job");
         } else {
-            until("the first worker", || place.read("runs").contains("run").then_some(()));
+            wait_for("the first worker", || dir.read("runs").contains("run").then_some(()));
             sleep(Duration::from_secs(1));
-            assert_eq!(place.read("runs"), "run\n", "one of the replicas works");
-            std::fs::write(place.path("enough"), "").unwrap();
-            replicas.iter_mut().for_each(|replica| assert_eq!(replica.end().code(), Some(0)));
-            assert_eq!(place.read("runs"), "run\n".repeat(3), "the others take over");
+            assert_eq!(dir.read("runs"), "run\n", "one of the replicas works");
+            std::fs::write(dir.path("enough"), "").unwrap();
+            replicas.iter_mut().for_each(|replica| assert_eq!(replica.wait().code(), Some(0)));
+            assert_eq!(dir.read("runs"), "run\n".repeat(3), "the others take over");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `acquire`, `renew`, `release`, `list`, `inspect`, `completions` and `man`, and their output.
 
-use crate::support::{Place, code, err, out, until, until_exists};
+use crate::support::{TestDir, code, err, out, wait_for, wait_for_file};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -10,19 +10,19 @@ fn shape(text: &str, volatile: &[&str]) -> Value {
         match value {
             Value::Object(map) => {
                 for (key, value) in map.iter_mut() {
-                    let masked = match &value {
+                    let type_name = match &value {
                         Value::Number(_) => "NUMBER",
                         Value::String(_) => "TEXT",
                         _ => "",
                     };
-                    if volatile.contains(&key.as_str()) && !masked.is_empty() {
-                        *value = masked.into();
+                    if volatile.contains(&key.as_str()) && !type_name.is_empty() {
+                        *value = type_name.into();
                     } else {
                         mask(value, volatile);
                     }
                 }
             }
-            Value::Array(all) => all.iter_mut().for_each(|value| mask(value, volatile)),
+            Value::Array(items) => items.iter_mut().for_each(|value| mask(value, volatile)),
             _ => {}
         }
     }
@@ -34,51 +34,51 @@ fn shape(text: &str, volatile: &[&str]) -> Value {
 const VOLATILE: [&str; 7] = ["claim", "token", "since_ms", "lease_left_ms", "host", "pid", "by"];
 
 #[test]
-fn a_lock_is_acquired_renewed_and_released_by_different_processes() {
-    let place = Place::new();
-    let output = place.output(&["acquire", "a", "--ttl", "20s", "--label", "build"]);
+fn separate_processes_acquire_renew_and_release() {
+    let dir = TestDir::new();
+    let output = dir.output(&["acquire", "a", "--ttl", "20s", "--label", "build"]);
     let text = out(&output);
     let (claim, token) = text.strip_prefix("claim=").unwrap().split_once("\ntoken=").unwrap();
     assert_eq!((claim.len(), err(&output).as_str()), (32, ""));
     assert!(token.trim_end().parse::<u64>().is_ok());
-    let seen = place.inspect("a");
+    let lock = dir.inspect("a");
     assert_eq!(
-        (&seen["holders"][0]["claim"], &seen["holders"][0]["state"]),
+        (&lock["holders"][0]["claim"], &lock["holders"][0]["state"]),
         (&claim.into(), &"detached".into())
     );
-    let renewed = place.output(&["renew", "a", "--claim", claim, "--ttl", "10m"]);
+    let renewed = dir.output(&["renew", "a", "--claim", claim, "--ttl", "10m"]);
     assert_eq!(
         (code(&renewed), out(&renewed).as_str()),
         (0, "renewed for 10m 0s\n"),
         "{renewed:?}"
     );
-    assert!(place.inspect("a")["holders"][0]["lease_left_ms"].as_u64().unwrap() > 60_000);
-    let released = place.output(&["release", "a", "--claim", claim]);
+    assert!(dir.inspect("a")["holders"][0]["lease_left_ms"].as_u64().unwrap() > 60_000);
+    let released = dir.output(&["release", "a", "--claim", claim]);
     assert_eq!((code(&released), out(&released).as_str()), (0, "released\n"));
-    let why = "(it was released before, or its lease has ended)";
-    for (command, word) in [("renew", "lost"), ("release", "gone")] {
-        let late = place.output(&[command, "a", "--claim", claim]);
-        assert_eq!((code(&late), out(&late)), (70, format!("{word} {why}\n")));
+    let reason = "(it was released before, or its lease has ended)";
+    for (command, outcome) in [("renew", "lost"), ("release", "gone")] {
+        let late = dir.output(&[command, "a", "--claim", claim]);
+        assert_eq!((code(&late), out(&late)), (70, format!("{outcome} {reason}\n")));
     }
-    let step = place.output(&["run", "a", "--claim", claim, "--", "true"]);
+    let step = dir.output(&["run", "a", "--claim", claim, "--", "true"]);
     assert!(code(&step) == 70 && err(&step).contains("it was released before"), "{step:?}");
 }
 
 #[test]
-fn json_answers_have_these_shapes() {
-    let place = Place::new();
-    let acquired = out(&place.output(&["acquire", "a", "--ttl", "1m", "--json"]));
+fn json_output_has_stable_shape() {
+    let dir = TestDir::new();
+    let acquired = out(&dir.output(&["acquire", "a", "--ttl", "1m", "--json"]));
     assert_eq!(
         shape(&acquired, &VOLATILE),
         json!({"name": "a", "claim": "TEXT", "token": "NUMBER", "lease_left_ms": "NUMBER"})
     );
     let claim =
         serde_json::from_str::<Value>(&acquired).unwrap()["claim"].as_str().unwrap().to_string();
-    let renewed = out(&place.output(&["renew", "a", "--claim", &claim, "--json"]));
+    let renewed = out(&dir.output(&["renew", "a", "--claim", &claim, "--json"]));
     let expected =
         json!({"name": "a", "claim": "TEXT", "answer": "renewed", "lease_left_ms": "NUMBER"});
     assert_eq!(shape(&renewed, &VOLATILE), expected);
-    let listed = out(&place.output(&["list", "--json"]));
+    let listed = out(&dir.output(&["list", "--json"]));
     let holder = json!({
         "claim": "TEXT", "foreign": null, "token": "NUMBER", "since_ms": "NUMBER", "lease_left_ms": "NUMBER",
         "state": "detached", "host": "TEXT", "pid": "NUMBER", "program": "leasehold acquire --ttl 1m", "label": null,
@@ -88,16 +88,16 @@ fn json_answers_have_these_shapes() {
         shape(&listed, &VOLATILE),
         json!([{"name": "a", "permits": null, "holders": [holder], "waiters": []}])
     );
-    let released = out(&place.output(&["release", "a", "--claim", &claim, "--json"]));
+    let released = out(&dir.output(&["release", "a", "--claim", &claim, "--json"]));
     assert_eq!(shape(&released, &VOLATILE), json!({"name": "a", "answer": "released"}));
-    let lost = out(&place.output(&["renew", "a", "--claim", &claim, "--json"]));
+    let lost = out(&dir.output(&["renew", "a", "--claim", &claim, "--json"]));
     assert_eq!(
         shape(&lost, &VOLATILE),
         json!({"name": "a", "claim": "TEXT", "answer": "lost", "lease_left_ms": null})
     );
-    let forced = out(&place.output(&["release", "a", "--force", "--json"]));
+    let forced = out(&dir.output(&["release", "a", "--force", "--json"]));
     assert_eq!(shape(&forced, &VOLATILE), json!({"name": "a", "answer": "revoked", "holds": 0}));
-    let inspected = out(&place.output(&["inspect", "a", "--json"]));
+    let inspected = out(&dir.output(&["inspect", "a", "--json"]));
     assert_eq!(
         shape(&inspected, &VOLATILE),
         json!({"name": "a", "permits": null, "holders": [], "waiters": []})
@@ -105,14 +105,14 @@ fn json_answers_have_these_shapes() {
 }
 
 #[test]
-fn a_claim_that_lost_its_lock_to_another_is_told_so_with_70() {
-    let place = Place::new();
-    let first = out(&place.output(&["acquire", "a", "--ttl", "400ms"]));
+fn release_exits_70_if_another_claim_holds_the_lock() {
+    let dir = TestDir::new();
+    let first = out(&dir.output(&["acquire", "a", "--ttl", "400ms"]));
     let first = first.lines().next().unwrap().strip_prefix("claim=").unwrap().to_string();
-    let second = out(&place.output(&["acquire", "a", "--json", "--ttl", "1m"]));
+    let second = out(&dir.output(&["acquire", "a", "--json", "--ttl", "1m"]));
     let second =
         serde_json::from_str::<Value>(&second).unwrap()["claim"].as_str().unwrap().to_string();
-    let output = place.output(&["release", "a", "--claim", &first]);
+    let output = dir.output(&["release", "a", "--claim", &first]);
     assert_eq!(
         (code(&output), out(&output)),
         (70, format!("taken by {second} (the lease had already ended)\n"))
@@ -120,16 +120,16 @@ fn a_claim_that_lost_its_lock_to_another_is_told_so_with_70() {
 }
 
 #[test]
-fn list_shows_what_matches_and_inspect_shows_the_line() {
-    let place = Place::new();
-    let nothing = place.output(&["list"]);
-    assert_eq!((code(&nothing), out(&nothing).as_str()), (0, "no lock is held or waited for\n"));
+fn list_filters_by_pattern_and_inspect_shows_queue() {
+    let dir = TestDir::new();
+    let empty = dir.output(&["list"]);
+    assert_eq!((code(&empty), out(&empty).as_str()), (0, "no lock is held or waited for\n"));
     for name in ["order:1:pay", "order:2:pay", "user:1"] {
-        place.output(&["acquire", name, "--ttl", "1m"]);
+        dir.output(&["acquire", name, "--ttl", "1m"]);
     }
     let names = |pattern: &str| {
         let listed: Value =
-            serde_json::from_str(&out(&place.output(&["list", pattern, "--json"]))).unwrap();
+            serde_json::from_str(&out(&dir.output(&["list", pattern, "--json"]))).unwrap();
         listed
             .as_array()
             .unwrap()
@@ -140,15 +140,15 @@ fn list_shows_what_matches_and_inspect_shows_the_line() {
     assert_eq!(names("order:*"), ["order:1:pay", "order:2:pay"]);
     assert_eq!(names("*:?"), ["user:1"]);
     assert_eq!(names("x*"), [""; 0]);
-    let table = out(&place.output(&["list", "order:*"]));
+    let table = out(&dir.output(&["list", "order:*"]));
     let lines: Vec<&str> = table.lines().collect();
     assert!(lines[0].starts_with("NAME         HELD BY"), "{table}");
     assert!(lines[1].starts_with("order:1:pay  leasehold acquire --ttl 1m on "), "{table}");
-    let waiter = place.start("waiter", &["run", "user:1", "--label", "next one", "--", "true"]);
-    until("the waiter", || {
-        (place.inspect("user:1")["waiters"].as_array()?.len() == 1).then_some(())
+    let waiter = dir.start("waiter", &["run", "user:1", "--label", "next one", "--", "true"]);
+    wait_for("the waiter", || {
+        (dir.inspect("user:1")["waiters"].as_array()?.len() == 1).then_some(())
     });
-    let table = out(&place.output(&["inspect", "user:1"]));
+    let table = out(&dir.output(&["inspect", "user:1"]));
     let lines: Vec<&str> = table.lines().collect();
     assert!(
         lines[1].starts_with("holds  leasehold acquire ")
@@ -157,43 +157,43 @@ fn list_shows_what_matches_and_inspect_shows_the_line() {
     );
     assert!(lines[2].contains("\"next one\""), "{table}");
     drop(waiter);
-    assert_eq!(out(&place.output(&["inspect", "nobody"])), "nobody: free\n");
+    assert_eq!(out(&dir.output(&["inspect", "nobody"])), "nobody: free\n");
 }
 
 #[test]
-fn force_now_lets_others_in_at_once() {
-    let place = Place::new();
-    let mut holder = place.start(
+fn force_now_frees_lock_immediately() {
+    let dir = TestDir::new();
+    let mut holder = dir.start(
         "holder",
         &["run", "a", "--ttl", "20s", "--", "sh", "-c", "trap '' TERM; touch up; sleep 60"],
     );
-    until_exists(&place.path("up"));
-    assert_eq!(code(&place.output(&["release", "a", "--force"])), 0);
-    assert_eq!(code(&place.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
-    let output = place.output(&["release", "a", "--force", "--now"]);
+    wait_for_file(&dir.path("up"));
+    assert_eq!(code(&dir.output(&["release", "a", "--force"])), 0);
+    assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    let output = dir.output(&["release", "a", "--force", "--now"]);
     assert_eq!((code(&output), out(&output).as_str()), (0, "revoked; others may hold it now\n"));
-    assert_eq!(code(&place.output(&["run", "a", "--wait", "0s", "--", "true"])), 0);
-    assert_eq!(holder.end().code(), Some(70));
+    assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 0);
+    assert_eq!(holder.wait().code(), Some(70));
 }
 
 #[test]
-fn completions_and_manual_pages_are_there() {
-    let place = Place::new();
+fn completions_and_man_pages_are_generated() {
+    let dir = TestDir::new();
     for shell in ["bash", "zsh", "fish"] {
-        let output = place.output(&["completions", shell]);
+        let output = dir.output(&["completions", shell]);
         assert!(code(&output) == 0 && out(&output).contains("busy-exit"), "{shell}");
     }
-    let page = out(&place.output(&["man"]));
+    let page = out(&dir.output(&["man"]));
     assert!(page.contains(".TH leasehold 1"), "{page}");
-    std::fs::create_dir(place.path("man")).unwrap();
-    assert_eq!(code(&place.output(&["man", "man"])), 0);
-    assert!(place.read("man/leasehold-run.1").contains("LEASEHOLD_TOKEN"));
-    assert_eq!(code(&place.output(&["man", "no/such/dir"])), 64);
+    std::fs::create_dir(dir.path("man")).unwrap();
+    assert_eq!(code(&dir.output(&["man", "man"])), 0);
+    assert!(dir.read("man/leasehold-run.1").contains("LEASEHOLD_TOKEN"));
+    assert_eq!(code(&dir.output(&["man", "no/such/dir"])), 64);
 }
 
 #[test]
-fn a_reader_that_went_away_is_no_failure() {
-    let place = Place::new();
+fn broken_pipe_is_not_an_error() {
+    let dir = TestDir::new();
     let script = "$LEASEHOLD completions bash | true; echo ${PIPESTATUS[0]}";
     let mut shell = Command::new("bash");
     let output = shell
@@ -201,27 +201,29 @@ fn a_reader_that_went_away_is_no_failure() {
         .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
         .output()
         .unwrap();
-    let _ = &place;
+    let _ = &dir;
     assert_eq!((out(&output).as_str(), err(&output).as_str()), ("0\n", ""));
 }
 
 /// Secrets, `.env` files and editors leave newlines, byte order marks and spaces around a URL.
 #[test]
-fn what_nobody_sees_around_a_url_makes_no_other_lock() {
-    let place = Place::new();
-    let plain = place.url();
-    place.output(&["acquire", "a", "--ttl", "1m"]);
-    let is_busy = |command: &mut Command| {
+fn invisible_characters_around_url_are_ignored() {
+    let dir = TestDir::new();
+    let plain_url = dir.url();
+    dir.output(&["acquire", "a", "--ttl", "1m"]);
+    let assert_busy = |command: &mut Command| {
         let output = command.output().unwrap();
         assert_eq!(code(&output), 75, "{command:?}: {output:?}");
     };
     let run = ["run", "a", "--wait", "0s", "--", "true"];
-    let upper = plain.replace("sqlite:", "SQLite:");
-    for url in [&format!("{plain}\r"), &format!("\u{feff} {plain}\r\n\n"), &format!("{upper}\t ")] {
-        is_busy(place.leasehold(&run).env("LEASEHOLD_URL", url));
-        is_busy(&mut place.leasehold(&["run", "a", "--wait", "0s", "--url", url, "--", "true"]));
-        std::fs::write(place.path("url"), url).unwrap();
-        is_busy(&mut place.leasehold(&[
+    let upper = plain_url.replace("sqlite:", "SQLite:");
+    for url in
+        [&format!("{plain_url}\r"), &format!("\u{feff} {plain_url}\r\n\n"), &format!("{upper}\t ")]
+    {
+        assert_busy(dir.leasehold(&run).env("LEASEHOLD_URL", url));
+        assert_busy(&mut dir.leasehold(&["run", "a", "--wait", "0s", "--url", url, "--", "true"]));
+        std::fs::write(dir.path("url"), url).unwrap();
+        assert_busy(&mut dir.leasehold(&[
             "run",
             "a",
             "--wait",
@@ -235,47 +237,47 @@ fn what_nobody_sees_around_a_url_makes_no_other_lock() {
 }
 
 #[test]
-fn an_inner_run_joins_whatever_surrounds_the_url() {
-    let place = Place::new();
+fn inner_run_joins_despite_whitespace_around_url() {
+    let dir = TestDir::new();
     let script =
         "LEASEHOLD_URL=\"$LEASEHOLD_URL$(printf ' \\r')\" $LEASEHOLD run a --wait 0s -- echo in";
-    let output = place.output(&["run", "a", "--", "sh", "-c", script]);
+    let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
     assert_eq!((code(&output), out(&output).as_str()), (0, "in\n"), "{output:?}");
 }
 
 #[test]
-fn a_url_in_quotes_or_without_content_is_named() {
-    let place = Place::new();
-    let quoted = format!("\"{}\"", place.url());
-    for (variable, value, word) in [
+fn quoted_or_blank_url_is_rejected() {
+    let dir = TestDir::new();
+    let quoted = format!("\"{}\"", dir.url());
+    for (variable, value, expected) in [
         ("LEASEHOLD_URL", quoted.as_str(), "quotes"),
         ("LEASEHOLD_URL", "\r\n", "empty"),
         ("LEASEHOLD_FALLBACK", "'postgres://h/db'", "quotes"),
         ("LEASEHOLD_FALLBACK", " ", "empty"),
     ] {
-        let output = place.leasehold(&["list"]).env(variable, value).output().unwrap();
-        let told = err(&output);
-        assert_eq!(code(&output), 64, "{told}");
-        assert!(told.contains(variable) && told.contains(word), "{told}");
+        let output = dir.leasehold(&["list"]).env(variable, value).output().unwrap();
+        let stderr = err(&output);
+        assert_eq!(code(&output), 64, "{stderr}");
+        assert!(stderr.contains(variable) && stderr.contains(expected), "{stderr}");
     }
 }
 
 #[test]
-fn a_name_that_looks_like_another_one_is_told() {
-    let place = Place::new();
+fn name_with_quotes_or_trailing_space_warns() {
+    let dir = TestDir::new();
     for name in ["deploy ", "'deploy'", "\"deploy\""] {
-        let output = place.output(&["run", name, "--", "true"]);
+        let output = dir.output(&["run", name, "--", "true"]);
         assert_eq!(code(&output), 0);
         assert!(err(&output).contains("a different lock from deploy"), "{output:?}");
     }
 }
 
 #[test]
-fn the_url_may_come_from_a_pipe() {
-    let place = Place::new();
+fn url_file_may_be_a_pipe() {
+    let dir = TestDir::new();
     let script = "$LEASEHOLD list --quiet --url-file <(echo \"$URL\")";
     let mut shell = Command::new("bash");
-    shell.args(["-c", script]).env("URL", place.url());
+    shell.args(["-c", script]).env("URL", dir.url());
 
     let listed = shell.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold")).output().unwrap();
 

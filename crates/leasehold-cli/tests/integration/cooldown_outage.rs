@@ -1,7 +1,7 @@
 //! A job with a minimum hold time finishes while its store is down.
 
 use crate::support::server::Server;
-use crate::support::{Place, Running, until, until_exists};
+use crate::support::{Process, TestDir, wait_for, wait_for_file};
 use leasehold::Client;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -9,55 +9,55 @@ use std::thread::sleep;
 use std::time::Duration;
 
 /// Longer than the retry period of a release that has no cooldown.
-const OUTAGE: Duration = Duration::from_secs(7);
+const OUTAGE_DURATION: Duration = Duration::from_secs(7);
 
 const JOB: &str = "touch up; until test -e finish; do sleep 0.05; done";
 
 const WARNING: &str = "the cooldown of cron may not have been stored";
 
 /// A Redis server that keeps its data across a restart.
-struct Scene {
+struct TestEnv {
     server: Server,
-    place: Place,
+    dir: TestDir,
 }
 
-impl Scene {
-    fn new() -> Scene {
-        let place = Place::new();
-        let server = Server::start(&place, &["--appendonly", "yes", "--appendfsync", "always"]);
-        Scene { server, place }
+impl TestEnv {
+    fn new() -> TestEnv {
+        let dir = TestDir::new();
+        let server = Server::start(&dir, &["--appendonly", "yes", "--appendfsync", "always"]);
+        TestEnv { server, dir }
     }
 
     /// Starts a job, and waits until it has created the file `up`.
-    fn start_job(&self, options: &[&str], job: &str) -> Running {
-        let words = ["run", "cron", "--url", &self.server.url(), "--min-hold", "15m", "-q"];
-        let run = self.place.start("run", &[&words, options, &["--", "sh", "-c", job]].concat());
-        until_exists(&self.place.path("up"));
+    fn start_job(&self, options: &[&str], job: &str) -> Process {
+        let args = ["run", "cron", "--url", &self.server.url(), "--min-hold", "15m", "-q"];
+        let run = self.dir.start("run", &[&args, options, &["--", "sh", "-c", job]].concat());
+        wait_for_file(&self.dir.path("up"));
         run
     }
 
     fn finish_job(&self) {
-        std::fs::write(self.place.path("finish"), "").unwrap();
+        std::fs::write(self.dir.path("finish"), "").unwrap();
     }
 
     /// Calls `release` at the start of an outage.
-    fn restart_around(&mut self, release: impl FnOnce(&Scene)) {
+    fn with_outage(&mut self, release: impl FnOnce(&TestEnv)) {
         self.server.kill();
         release(self);
-        sleep(OUTAGE);
+        sleep(OUTAGE_DURATION);
         self.server.restart();
     }
 
     fn is_in_cooldown(&self) -> bool {
-        let output = self.place.output(&["inspect", "cron", "--url", &self.server.url(), "--json"]);
+        let output = self.dir.output(&["inspect", "cron", "--url", &self.server.url(), "--json"]);
         String::from_utf8_lossy(&output.stdout).contains("\"cooldown\"")
     }
 
     /// Starts an agent, and acquires the lock through it.
-    fn start_agent(&self, ttl_ms: u64) -> (Running, impl FnMut() -> String + use<>) {
-        let mut command = self.place.leasehold(&["agent", "--url", &self.server.url()]);
+    fn start_agent(&self, ttl_ms: u64) -> (Process, impl FnMut() -> String + use<>) {
+        let mut command = self.dir.leasehold(&["agent", "--url", &self.server.url()]);
         let mut agent =
-            Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+            Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(agent.0.stdout.take().unwrap()).lines();
         let mut receive = move || lines.next().unwrap().unwrap();
         send(&mut agent, r#""id":1,"do":"hello","version":2"#);
@@ -69,101 +69,102 @@ impl Scene {
     }
 }
 
-fn send(agent: &mut Running, fields: &str) {
+fn send(agent: &mut Process, fields: &str) {
     writeln!(agent.0.stdin.as_mut().unwrap(), "{{{fields}}}").unwrap();
 }
 
 #[test]
-fn a_run_stores_its_cooldown_after_a_restart() {
-    let mut scene = Scene::new();
-    let mut run = scene.start_job(&["--ttl", "60s"], JOB);
+fn run_stores_cooldown_after_restart() {
+    let mut env = TestEnv::new();
+    let mut run = env.start_job(&["--ttl", "60s"], JOB);
 
-    scene.restart_around(Scene::finish_job);
+    env.with_outage(TestEnv::finish_job);
 
-    assert!(run.end().success() && scene.is_in_cooldown());
-    assert_eq!(scene.place.read("run.err"), "");
+    assert!(run.wait().success() && env.is_in_cooldown());
+    assert_eq!(env.dir.read("run.err"), "");
 }
 
 #[test]
-fn a_quiet_run_warns_of_a_cooldown_that_is_not_stored() {
-    let mut scene = Scene::new();
-    let mut run = scene.start_job(&["--ttl", "10s"], JOB);
+fn quiet_run_warns_if_cooldown_is_not_stored() {
+    let mut env = TestEnv::new();
+    let mut run = env.start_job(&["--ttl", "10s"], JOB);
 
-    scene.server.kill();
-    scene.finish_job();
+    env.server.kill();
+    env.finish_job();
 
-    run.end();
-    assert!(scene.place.read("run.err").contains(WARNING), "{}", scene.place.read("run.err"));
+    run.wait();
+    assert!(env.dir.read("run.err").contains(WARNING), "{}", env.dir.read("run.err"));
 }
 
 #[test]
-fn a_signal_during_the_release_warns_of_each_cooldown() {
-    let mut scene = Scene::new();
-    let mut run = scene.start_job(&["other", "--ttl", "10m"], &format!("trap '' TERM; {JOB}"));
-    scene.server.kill();
-    scene.finish_job();
+fn signal_during_release_warns_of_each_cooldown() {
+    let mut env = TestEnv::new();
+    let mut run = env.start_job(&["other", "--ttl", "10m"], &format!("trap '' TERM; {JOB}"));
+    env.server.kill();
+    env.finish_job();
 
-    until("the run to exit", || {
+    wait_for("the run to exit", || {
         run.signal("TERM");
-        run.has_ended().then_some(())
+        run.has_exited().then_some(())
     });
 
-    let errors = scene.place.read("run.err");
-    assert!(errors.contains(WARNING) && errors.contains("cooldown of other"), "{errors}");
+    let stderr = env.dir.read("run.err");
+    assert!(stderr.contains(WARNING) && stderr.contains("cooldown of other"), "{stderr}");
 }
 
 #[test]
-fn the_keeper_stores_the_cooldown_of_a_killed_run() {
-    let mut scene = Scene::new();
+fn keeper_stores_cooldown_of_killed_run() {
+    let mut env = TestEnv::new();
     // The job exits, but its background process keeps the lock held.
     let job = "(while kill -0 $$; do sleep 0.05; done; touch up; sleep 300) & exit 0";
-    let run = scene.start_job(&["--ttl", "60s", "--wait-tree"], job);
+    let run = env.start_job(&["--ttl", "60s", "--wait-tree"], job);
 
-    scene.restart_around(|_| run.signal("KILL"));
+    env.with_outage(|_| run.signal("KILL"));
 
-    until("the cooldown", || scene.is_in_cooldown().then_some(()));
+    wait_for("the cooldown", || env.is_in_cooldown().then_some(()));
 }
 
 #[test]
-fn an_agent_stores_the_cooldown_of_a_client_that_exits() {
-    let mut scene = Scene::new();
-    let (mut agent, _receive) = scene.start_agent(60_000);
+fn agent_stores_cooldown_after_client_exits() {
+    let mut env = TestEnv::new();
+    let (mut agent, _receive) = env.start_agent(60_000);
 
-    scene.restart_around(|_| {
+    env.with_outage(|_| {
         send(&mut agent, r#""id":3,"do":"release","hold":2"#);
         drop(agent.0.stdin.take());
     });
 
-    agent.end();
-    assert!(scene.is_in_cooldown());
+    agent.wait();
+    assert!(env.is_in_cooldown());
 }
 
 #[test]
-fn an_agent_warns_of_a_cooldown_that_is_not_stored() {
-    let mut scene = Scene::new();
-    let (mut agent, mut receive) = scene.start_agent(10_000);
+fn agent_warns_if_cooldown_is_not_stored() {
+    let mut env = TestEnv::new();
+    let (mut agent, mut receive) = env.start_agent(10_000);
 
-    scene.server.kill();
+    env.server.kill();
     send(&mut agent, r#""id":3,"do":"release","hold":2"#);
 
-    let answer = receive();
-    assert!(answer.contains(WARNING), "{answer}");
+    let response = receive();
+    assert!(response.contains(WARNING), "{response}");
 }
 
 #[test]
-fn a_shutdown_waits_for_the_cooldown_of_a_dropped_guard() {
-    let mut scene = Scene::new();
+fn shutdown_stores_cooldown_of_dropped_guard() {
+    let mut env = TestEnv::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let client = runtime.block_on(Client::connect(&scene.server.url())).unwrap();
-    let lock = client.mutex("cron").unwrap().ttl(OUTAGE * 10).min_hold(OUTAGE * 100);
+    let client = runtime.block_on(Client::connect(&env.server.url())).unwrap();
+    let lock =
+        client.mutex("cron").unwrap().ttl(OUTAGE_DURATION * 10).min_hold(OUTAGE_DURATION * 100);
     let guard = runtime.block_on(lock.acquire()).unwrap();
     let mut shutdown = None;
 
-    scene.restart_around(|_| {
+    env.with_outage(|_| {
         drop(guard);
         shutdown = Some(std::thread::spawn(move || runtime.block_on(client.shutdown())));
     });
 
     shutdown.unwrap().join().unwrap();
-    assert!(scene.is_in_cooldown());
+    assert!(env.is_in_cooldown());
 }

@@ -1,17 +1,17 @@
 //! Locks that share a server with an application's database: migration tools and backups.
 
-use crate::support::{Place, code, err, out, until, until_exists};
+use crate::support::{TestDir, code, err, out, wait_for, wait_for_file};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use std::process::{Command, Stdio};
 
 #[test]
-fn mysql_warns_when_it_creates_the_first_table_of_a_database_that_is_not_named_for_locks() {
-    let (place, server) = (Place::new(), MysqlServer::start());
+fn mysql_warns_of_lock_table_in_empty_app_database() {
+    let (dir, server) = (TestDir::new(), MysqlServer::start());
     server.query("CREATE DATABASE app; CREATE DATABASE new; CREATE DATABASE leasehold");
     let run =
-        |database| err(&place.output(&["run", "a", "--url", &server.url(database), "--", "true"]));
-    let doctor = |database| out(&place.output(&["doctor", "--url", &server.url(database)]));
+        |database| err(&dir.output(&["run", "a", "--url", &server.url(database), "--", "true"]));
+    let doctor = |database| out(&dir.output(&["doctor", "--url", &server.url(database)]));
 
     assert!(doctor("app").contains("(mysql.empty)"));
     assert_eq!(server.query("SHOW TABLES IN app"), [""; 0]);
@@ -20,8 +20,8 @@ fn mysql_warns_when_it_creates_the_first_table_of_a_database_that_is_not_named_f
     assert_eq!([run("app"), run("leasehold")], ["", ""]);
 
     // The agent checks its URL, then exits because it has no client.
-    place.output(&["agent", "--url", &server.url("new")]);
-    let release = place.output(&["release", "a", "--force", "--url", &server.url("new")]);
+    dir.output(&["agent", "--url", &server.url("new")]);
+    let release = dir.output(&["release", "a", "--force", "--url", &server.url("new")]);
     assert!(err(&release).contains("in the empty database new"), "{release:?}");
 
     server.query("CREATE TABLE app.orders (id int)");
@@ -30,46 +30,46 @@ fn mysql_warns_when_it_creates_the_first_table_of_a_database_that_is_not_named_f
 }
 
 #[test]
-fn a_mysqldump_that_blocks_locks_is_named_and_one_of_another_database_blocks_none() {
-    let (place, server) = (Place::new(), MysqlServer::start());
+fn mysqldump_is_reported_and_blocks_only_its_database() {
+    let (dir, server) = (TestDir::new(), MysqlServer::start());
     server.query("CREATE DATABASE leasehold; CREATE DATABASE app; USE app; CREATE TABLE big SELECT REPEAT('x', 1000) FROM seq_1_to_3000");
-    let (shared, own) = (server.url("app"), server.url("leasehold"));
-    let hold =
-        ["run", "a", "--url", &shared, "--ttl", "8s", "--", "sh", "-c", "touch up; sleep 300"];
-    let _holder = place.start("holder", &hold);
-    until_exists(&place.path("up"));
+    let (shared_url, own_url) = (server.url("app"), server.url("leasehold"));
+    let args =
+        ["run", "a", "--url", &shared_url, "--ttl", "8s", "--", "sh", "-c", "touch up; sleep 300"];
+    let _holder = dir.start("holder", &args);
+    wait_for_file(&dir.path("up"));
 
     // `mysqldump` keeps its table locks as long as nothing reads its output.
     let mut dump = Command::new("mysqldump");
     dump.args(["--no-defaults", "-h127.0.0.1", &format!("-P{}", server.port()), "-uroot", "app"]);
-    let _dump = crate::support::Running(dump.stdout(Stdio::piped()).spawn().unwrap());
+    let _dump = crate::support::Process(dump.stdout(Stdio::piped()).spawn().unwrap());
 
-    let told = until("the outage", || {
-        Some(place.read("holder.err")).filter(|told| told.contains("still trying"))
+    let stderr = wait_for("the outage", || {
+        Some(dir.read("holder.err")).filter(|stderr| stderr.contains("still trying"))
     });
     // On a slow machine, the request may time out before the server reports the table lock.
-    assert!(told.contains("mysqldump") == told.contains("does not serve"), "{told}");
-    until("the cause", || {
-        let told =
-            err(&place.output(&["run", "b", "--url", &shared, "--wait", "0s", "--", "true"]));
+    assert!(stderr.contains("mysqldump") == stderr.contains("does not serve"), "{stderr}");
+    wait_for("the cause", || {
+        let stderr =
+            err(&dir.output(&["run", "b", "--url", &shared_url, "--wait", "0s", "--", "true"]));
         let cause = format!("127.0.0.1:{} has the table leasehold_lock locked", server.port());
-        (told.contains(&cause) && told.contains("--single-transaction")).then_some(())
+        (stderr.contains(&cause) && stderr.contains("--single-transaction")).then_some(())
     });
-    assert_eq!(code(&place.output(&["run", "b", "--url", &own, "--", "true"])), 0);
+    assert_eq!(code(&dir.output(&["run", "b", "--url", &own_url, "--", "true"])), 0);
 }
 
 #[test]
-fn postgres_is_backed_up_as_documented_and_warns_of_tables_in_the_public_schema() {
-    let (place, server) = (Place::new(), PostgresServer::start());
+fn postgres_backup_works_and_public_schema_warns() {
+    let (dir, server) = (TestDir::new(), PostgresServer::start());
     server.query("CREATE ROLE backup LOGIN");
-    let run = |url: &str| err(&place.output(&["run", "a", "--url", url, "--", "true"]));
+    let run = |url: &str| err(&dir.output(&["run", "a", "--url", url, "--", "true"]));
     assert_eq!(run(&server.url()), "");
 
     let url = server.url().replace("postgres@", "backup@");
     let dump = Command::new("pg_dump").args(["--exclude-schema=leasehold", &url]).output().unwrap();
 
     assert_eq!(code(&dump), 0, "{dump:?}");
-    let public = format!("{}?lock_schema=public", server.url());
-    assert!(run(&public).contains("in the schema public: Flyway"));
-    assert_eq!(run(&public), "");
+    let public_url = format!("{}?lock_schema=public", server.url());
+    assert!(run(&public_url).contains("in the schema public: Flyway"));
+    assert_eq!(run(&public_url), "");
 }

@@ -1,26 +1,28 @@
 //! The CLI with a fallback: Redis dies, and each command continues on the database.
 
 use crate::support::server::Server;
-use crate::support::{Place, code, err, out, until};
+use crate::support::{TestDir, code, err, out, wait_for};
 use leasehold_testkit::postgres::PostgresServer;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 /// Shorter than the default of one minute.
-const ACCESS_LEASE: Duration = Duration::from_secs(4);
+const ACCESS_LEASE_TTL: Duration = Duration::from_secs(4);
 
 #[test]
-fn commands_go_on_with_the_database_when_redis_dies() {
-    let (place, database) = (Place::new(), PostgresServer::start());
-    let redis = Server::start(&place, &[]);
-    let (url, fallback) =
-        (redis.url(), format!("{}?access_lease_ms={}", database.url(), ACCESS_LEASE.as_millis()));
-    let leasehold = |words: &[&str]| -> Command {
-        let mut command = place.leasehold(words);
+fn commands_use_database_when_redis_dies() {
+    let (dir, database) = (TestDir::new(), PostgresServer::start());
+    let redis = Server::start(&dir, &[]);
+    let (url, fallback) = (
+        redis.url(),
+        format!("{}?access_lease_ms={}", database.url(), ACCESS_LEASE_TTL.as_millis()),
+    );
+    let leasehold = |args: &[&str]| -> Command {
+        let mut command = dir.leasehold(args);
         command.env("LEASEHOLD_URL", &url).env("LEASEHOLD_FALLBACK", &fallback);
         command
     };
-    let token = || {
+    let next_token = || {
         let output =
             leasehold(&["run", "a", "--ttl", "1s", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"])
                 .output()
@@ -28,49 +30,53 @@ fn commands_go_on_with_the_database_when_redis_dies() {
         assert_eq!(code(&output), 0, "{}", err(&output));
         out(&output).trim().parse::<u64>().unwrap()
     };
-    let first = token();
+    let first = next_token();
     let doctor = || {
         leasehold(&["doctor", "--verbose"])
             .env("LEASEHOLD_FALLBACK", database.url())
             .output()
             .unwrap()
     };
-    says(&doctor(), "0 of 1021 changes of store are used");
-    let refused = leasehold(&["acquire", "a"]).output().unwrap();
-    says(&refused, "cannot outlive its process");
-    assert_eq!(code(&refused), 64);
+    assert_prints(&doctor(), "0 of 1021 changes of store are used");
+    let rejected = leasehold(&["acquire", "a"]).output().unwrap();
+    assert_prints(&rejected, "cannot outlive its process");
+    assert_eq!(code(&rejected), 64);
 
     // A killed process keeps its access lease until it expires.
-    let dead =
-        place.start_command("dead", leasehold(&["run", "b", "--ttl", "1s", "--", "sleep", "60"]));
-    dead.only_child();
-    until("the lock", || out(&leasehold(&["list"]).output().unwrap()).contains("b ").then_some(()));
-    dead.signal("KILL");
+    let killed =
+        dir.start_command("dead", leasehold(&["run", "b", "--ttl", "1s", "--", "sleep", "60"]));
+    killed.only_child();
+    wait_for("the lock", || {
+        out(&leasehold(&["list"]).output().unwrap()).contains("b ").then_some(())
+    });
+    killed.signal("KILL");
     drop(redis);
-    let begun = Instant::now();
-    let second = token();
+    let started = Instant::now();
+    let second = next_token();
     assert!(second >> 53 > first >> 53, "not a token from the database: {first} {second}");
-    assert!(begun.elapsed() < ACCESS_LEASE * 4, "it took {:?}", begun.elapsed());
+    assert!(started.elapsed() < ACCESS_LEASE_TTL * 4, "it took {:?}", started.elapsed());
 
-    let mut held =
-        place.start_command("held", leasehold(&["run", "c", "--ttl", "1s", "--", "sleep", "60"]));
-    until("the lock", || out(&leasehold(&["list"]).output().unwrap()).contains("c ").then_some(()));
+    let mut holder =
+        dir.start_command("held", leasehold(&["run", "c", "--ttl", "1s", "--", "sleep", "60"]));
+    wait_for("the lock", || {
+        out(&leasehold(&["list"]).output().unwrap()).contains("c ").then_some(())
+    });
     let inspected = out(&leasehold(&["inspect", "c"]).output().unwrap());
-    assert!(inspected.contains(&held.pid().to_string()), "{inspected}");
-    says(&doctor(), "the first store cannot be reached from here");
+    assert!(inspected.contains(&holder.pid().to_string()), "{inspected}");
+    assert_prints(&doctor(), "the first store cannot be reached from here");
     let names = database.query("SELECT name FROM leasehold.lock").join(" ");
     assert!(!names.contains("doctor"), "{names}");
     assert_eq!(code(&leasehold(&["release", "--force", "c"]).output().unwrap()), 0);
-    assert_eq!(held.end().code(), Some(70), "{}", place.read("held.err"));
+    assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("held.err"));
 
-    let alone = leasehold(&["run", "d", "--fallback", "local-unsafe", "--", "sleep", "0.5"])
+    let local = leasehold(&["run", "d", "--fallback", "local-unsafe", "--", "sleep", "0.5"])
         .output()
         .unwrap();
-    says(&alone, "d excludes no other process");
-    assert_eq!(code(&alone), 0);
+    assert_prints(&local, "d excludes no other process");
+    assert_eq!(code(&local), 0);
 }
 
-fn says(output: &Output, text: &str) {
-    let said = out(output) + &err(output);
-    assert!(said.contains(text), "{said}");
+fn assert_prints(output: &Output, text: &str) {
+    let printed = out(output) + &err(output);
+    assert!(printed.contains(text), "{printed}");
 }

@@ -2,6 +2,7 @@
 #![cfg(unix)]
 #![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
 
+mod agent_detach;
 mod bench;
 #[cfg(feature = "objects")]
 mod cloud_credentials;
@@ -10,6 +11,9 @@ mod cloud_credentials;
 mod clouds;
 mod commands;
 #[cfg(feature = "_servers")]
+mod commands_on_redis;
+mod common_mistakes;
+#[cfg(feature = "_servers")]
 mod cooldown_outage;
 #[cfg(feature = "_servers")]
 mod databases;
@@ -17,9 +21,8 @@ mod doctor;
 #[cfg(feature = "_servers")]
 mod fallback;
 mod faults;
-mod first_hour;
-mod handover;
-mod host;
+mod host_limits;
+mod lock_kinds;
 mod max_runtime;
 mod metrics_file;
 #[cfg(feature = "_servers")]
@@ -40,10 +43,7 @@ mod released_f572e2c;
 mod rivals;
 mod run;
 mod serve;
-#[cfg(feature = "_servers")]
-mod server;
 mod service_manager;
-mod sharing;
 mod signals;
 #[cfg(feature = "_servers")]
 mod stores;

@@ -2,72 +2,73 @@
 
 use crate::support::metrics::Metrics;
 use crate::support::server::Server;
-use crate::support::{Place, code, err, until_exists};
+use crate::support::{TestDir, code, err, wait_for_file};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const WHATS: [&str; 4] = ["granted", "refused", "lost", "success"];
+const OUTCOMES: [&str; 4] = ["granted", "refused", "lost", "success"];
 
 /// Returns the metrics named in `OUTCOMES`, and the exit code.
-fn said(place: &Place, file: &str, name: &str) -> ([f64; 4], f64) {
-    let seen = Metrics::parse(&place.read(file));
-    let get =
-        |what: &str| seen.find(&format!("leasehold_run_{what}"), Some(("name", name))).unwrap();
+fn read_outcome(dir: &TestDir, file: &str, name: &str) -> ([f64; 4], f64) {
+    let metrics = Metrics::parse(&dir.read(file));
+    let get = |suffix: &str| {
+        metrics.find(&format!("leasehold_run_{suffix}"), Some(("name", name))).unwrap()
+    };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
     let age = now - get("timestamp_seconds");
     assert!((-1.0..300.0).contains(&age), "the timestamp is {age} s old");
-    (WHATS.map(get), get("exit_code"))
+    (OUTCOMES.map(get), get("exit_code"))
 }
 
-fn seconds(place: &Place, file: &str, name: &str) -> (f64, f64) {
-    let seen = Metrics::parse(&place.read(file));
-    let get = |what: &str| {
-        seen.find(&format!("leasehold_run_{what}_seconds"), Some(("name", name))).unwrap()
+fn wait_and_hold_secs(dir: &TestDir, file: &str, name: &str) -> (f64, f64) {
+    let metrics = Metrics::parse(&dir.read(file));
+    let get = |suffix: &str| {
+        metrics.find(&format!("leasehold_run_{suffix}_seconds"), Some(("name", name))).unwrap()
     };
     (get("wait"), get("hold"))
 }
 
 #[test]
-fn a_run_that_went_well_says_how_long_it_held() {
-    let place = Place::new();
+fn successful_run_records_wait_and_hold_time() {
+    let dir = TestDir::new();
     let output =
-        place.output(&["run", "nightly backup", "--metrics-file", "a.prom", "--", "sleep", "0.3"]);
+        dir.output(&["run", "nightly backup", "--metrics-file", "a.prom", "--", "sleep", "0.3"]);
     assert_eq!(code(&output), 0, "{output:?}");
-    assert_eq!(said(&place, "a.prom", "nightly backup"), ([1.0, 0.0, 0.0, 1.0], 0.0));
-    let (waited, held) = seconds(&place, "a.prom", "nightly backup");
+    assert_eq!(read_outcome(&dir, "a.prom", "nightly backup"), ([1.0, 0.0, 0.0, 1.0], 0.0));
+    let (waited, held) = wait_and_hold_secs(&dir, "a.prom", "nightly backup");
     assert!(waited < 10.0 && (0.3..10.0).contains(&held), "waited {waited}, held {held}");
-    let mode = fs::metadata(place.path("a.prom")).unwrap().permissions().mode();
+    let mode = fs::metadata(dir.path("a.prom")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o644);
     let files: Vec<_> =
-        fs::read_dir(place.path("")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        fs::read_dir(dir.path("")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(!files.iter().any(|name| name.to_string_lossy().starts_with(".a.prom")), "{files:?}");
 }
 
 #[test]
-fn a_command_that_fails_is_no_success_and_the_umask_hides_no_file() {
-    let place = Place::new();
+fn failed_command_is_recorded_and_umask_is_ignored() {
+    let dir = TestDir::new();
     let mut command = std::process::Command::new("sh");
     let script = "umask 077; exec \"$LEASEHOLD\" run a --metrics-file a.prom -- sh -c 'exit 3'";
-    command.args(["-c", script]).current_dir(place.path("")).env("LEASEHOLD_URL", place.url());
+    command.args(["-c", script]).current_dir(dir.path("")).env("LEASEHOLD_URL", dir.url());
     command.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold")).env_remove("LEASEHOLD_HELD");
     assert_eq!(code(&command.output().unwrap()), 3);
-    assert_eq!(said(&place, "a.prom", "a"), ([1.0, 0.0, 0.0, 0.0], 3.0));
-    assert_eq!(fs::metadata(place.path("a.prom")).unwrap().permissions().mode() & 0o777, 0o644);
+    assert_eq!(read_outcome(&dir, "a.prom", "a"), ([1.0, 0.0, 0.0, 0.0], 3.0));
+    assert_eq!(fs::metadata(dir.path("a.prom")).unwrap().permissions().mode() & 0o777, 0o644);
 }
 
 #[test]
-fn a_refusal_is_told_whatever_its_exit_code() {
-    let place = Place::new();
-    assert_eq!(code(&place.output(&["acquire", "a", "--ttl", "1h"])), 0);
-    let refused =
-        place.output(&["run", "a", "--wait", "300ms", "--metrics-file", "a.prom", "--", "true"]);
-    assert_eq!(code(&refused), 75);
-    assert_eq!(said(&place, "a.prom", "a"), ([0.0, 1.0, 0.0, 0.0], 75.0));
-    let (waited, held) = seconds(&place, "a.prom", "a");
+fn busy_lock_is_recorded_regardless_of_exit_code() {
+    let dir = TestDir::new();
+    assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "1h"])), 0);
+    let busy =
+        dir.output(&["run", "a", "--wait", "300ms", "--metrics-file", "a.prom", "--", "true"]);
+    assert_eq!(code(&busy), 75);
+    assert_eq!(read_outcome(&dir, "a.prom", "a"), ([0.0, 1.0, 0.0, 0.0], 75.0));
+    let (waited, held) = wait_and_hold_secs(&dir, "a.prom", "a");
     assert!(waited >= 0.3 && held == 0.0, "waited {waited}, held {held}");
-    let skipped = place.output(&[
+    let skipped = dir.output(&[
         "run",
         "a",
         "--wait",
@@ -80,14 +81,14 @@ fn a_refusal_is_told_whatever_its_exit_code() {
         "true",
     ]);
     assert_eq!(code(&skipped), 0);
-    assert_eq!(said(&place, "a.prom", "a"), ([0.0, 1.0, 0.0, 0.0], 0.0));
-    assert_eq!(code(&place.output(&["acquire", "a", "--wait", "0s", "--busy-exit", "9"])), 9);
+    assert_eq!(read_outcome(&dir, "a.prom", "a"), ([0.0, 1.0, 0.0, 0.0], 0.0));
+    assert_eq!(code(&dir.output(&["acquire", "a", "--wait", "0s", "--busy-exit", "9"])), 9);
 }
 
 #[test]
-fn a_lost_lock_is_told() {
-    let place = Place::new();
-    let words = [
+fn lost_lock_is_recorded() {
+    let dir = TestDir::new();
+    let args = [
         "run",
         "a",
         "--ttl",
@@ -99,20 +100,20 @@ fn a_lost_lock_is_told() {
         "-c",
         "touch up; sleep 60",
     ];
-    let mut run = place.start("run", &words);
-    until_exists(&place.path("up"));
-    assert_eq!(code(&place.output(&["release", "a", "--force", "--now"])), 0);
-    assert_eq!(run.end().code(), Some(70), "{}", place.read("run.err"));
-    assert_eq!(said(&place, "a.prom", "a"), ([1.0, 0.0, 1.0, 0.0], 70.0));
+    let mut run = dir.start("run", &args);
+    wait_for_file(&dir.path("up"));
+    assert_eq!(code(&dir.output(&["release", "a", "--force", "--now"])), 0);
+    assert_eq!(run.wait().code(), Some(70), "{}", dir.read("run.err"));
+    assert_eq!(read_outcome(&dir, "a.prom", "a"), ([1.0, 0.0, 1.0, 0.0], 70.0));
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_store_that_is_away_and_a_mistake_are_told_too() {
-    let place = Place::new();
-    let mut server = Server::start(&place, &[]);
+fn unreachable_store_and_usage_error_are_recorded() {
+    let dir = TestDir::new();
+    let mut server = Server::start(&dir, &[]);
     server.kill();
-    let words = [
+    let args = [
         "run",
         "a",
         "--url",
@@ -124,62 +125,59 @@ fn a_store_that_is_away_and_a_mistake_are_told_too() {
         "--",
         "true",
     ];
-    assert_eq!(code(&place.output(&words)), 69);
-    assert_eq!(said(&place, "a.prom", "a"), ([0.0; 4], 69.0));
-    let mistaken =
-        place.output(&["run", "a", "--grace", "20s", "--metrics-file", "a.prom", "--", "true"]);
-    assert_eq!(code(&mistaken), 64);
-    assert_eq!(said(&place, "a.prom", "a"), ([0.0; 4], 64.0));
+    assert_eq!(code(&dir.output(&args)), 69);
+    assert_eq!(read_outcome(&dir, "a.prom", "a"), ([0.0; 4], 69.0));
+    let invalid =
+        dir.output(&["run", "a", "--grace", "20s", "--metrics-file", "a.prom", "--", "true"]);
+    assert_eq!(code(&invalid), 64);
+    assert_eq!(read_outcome(&dir, "a.prom", "a"), ([0.0; 4], 64.0));
 }
 
 #[test]
-fn a_file_that_cannot_be_written_is_a_warning_and_no_more() {
-    let place = Place::new();
-    fs::create_dir(place.path("folder")).unwrap();
+fn unwritable_file_is_only_a_warning() {
+    let dir = TestDir::new();
+    fs::create_dir(dir.path("folder")).unwrap();
     for file in ["no/such/folder/a.prom", "folder", "/proc/a.prom", "/"] {
-        let output =
-            place.output(&["run", "a", "--metrics-file", file, "--", "sh", "-c", "exit 5"]);
+        let output = dir.output(&["run", "a", "--metrics-file", file, "--", "sh", "-c", "exit 5"]);
         assert_eq!(code(&output), 5, "{file}: {output:?}");
         assert!(err(&output).contains("--metrics-file"), "{file}: {output:?}");
     }
-    assert_eq!(fs::read_dir(place.path("folder")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dir.path("folder")).unwrap().count(), 0);
 }
 
 #[test]
-fn what_is_no_file_is_written_to_and_stays_what_it_is() {
-    let place = Place::new();
+fn symlinks_devices_and_pipes_are_not_replaced() {
+    let dir = TestDir::new();
     for (link, target) in [("link", "target"), ("null", "/dev/null")] {
-        symlink(target, place.path(link)).unwrap();
+        symlink(target, dir.path(link)).unwrap();
         for option in ["--metrics-file", "--report"] {
-            let output = place.output(&["run", "-q", "a", option, link, "--", "true"]);
+            let output = dir.output(&["run", "-q", "a", option, link, "--", "true"]);
             assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{link} {option}");
-            assert_eq!(fs::read_link(place.path(link)).unwrap(), Path::new(target));
+            assert_eq!(fs::read_link(dir.path(link)).unwrap(), Path::new(target));
         }
     }
-    assert!(fs::metadata(place.path("target")).unwrap().len() > 0);
-    let twice =
-        place.output(&["run", "a", "--metrics-file", "both", "--report", "both", "--", "true"]);
-    assert_eq!(code(&twice), 64, "{twice:?}");
+    assert!(fs::metadata(dir.path("target")).unwrap().len() > 0);
+    let same_file =
+        dir.output(&["run", "a", "--metrics-file", "both", "--report", "both", "--", "true"]);
+    assert_eq!(code(&same_file), 64, "{same_file:?}");
     // A pipe without a reader causes a warning instead of blocking.
-    assert!(
-        std::process::Command::new("mkfifo").arg(place.path("pipe")).status().unwrap().success()
-    );
-    let output = place.output(&["run", "-q", "a", "--metrics-file", "pipe", "--", "true"]);
+    assert!(std::process::Command::new("mkfifo").arg(dir.path("pipe")).status().unwrap().success());
+    let output = dir.output(&["run", "-q", "a", "--metrics-file", "pipe", "--", "true"]);
     assert_eq!(code(&output), 0);
     assert!(err(&output).contains("--metrics-file"), "{output:?}");
-    assert!(fs::symlink_metadata(place.path("pipe")).unwrap().file_type().is_fifo());
+    assert!(fs::symlink_metadata(dir.path("pipe")).unwrap().file_type().is_fifo());
 }
 
 #[test]
-fn a_log_that_gets_the_output_keeps_its_text() {
-    let place = Place::new();
-    fs::write(place.path("log"), "before\n").unwrap();
+fn report_is_appended_to_redirected_stdout() {
+    let dir = TestDir::new();
+    fs::write(dir.path("log"), "before\n").unwrap();
     for file in ["/dev/stdout", "log", "-"] {
-        let log = fs::OpenOptions::new().append(true).open(place.path("log")).unwrap();
-        let mut run = place.leasehold(&["run", "a", "--report", file, "--", "echo", "done"]);
+        let log = fs::OpenOptions::new().append(true).open(dir.path("log")).unwrap();
+        let mut run = dir.leasehold(&["run", "a", "--report", file, "--", "echo", "done"]);
         assert!(run.stdout(log).status().unwrap().success());
     }
-    let text = place.read("log");
+    let text = dir.read("log");
     assert!(text.starts_with("before\ndone\n{"), "{text}");
     assert_eq!((text.matches("done\n").count(), text.matches("\"exit_code\"").count()), (3, 3));
 }

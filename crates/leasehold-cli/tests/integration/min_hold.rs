@@ -1,116 +1,120 @@
 //! `--min-hold` starts a cooldown only if the job finished: otherwise another host must run it.
 
-use crate::support::{Place, children, code, out, send, until, until_exists};
+use crate::support::{TestDir, children, code, out, send_signal, wait_for, wait_for_file};
 
 /// Returns the exit code of a run that does not wait.
-fn another_run(place: &Place) -> i32 {
-    code(&place.output(&["run", "cron", "--wait", "0s", "--", "true"]))
+fn try_run(dir: &TestDir) -> i32 {
+    code(&dir.output(&["run", "cron", "--wait", "0s", "--", "true"]))
 }
 
 /// Returns the exit codes of the job's run and of the next host's run.
-fn after(options: &[&str], job: &str) -> (i32, i32) {
-    let place = Place::new();
-    let words = [&["run", "cron", "--min-hold", "10m"], options, &["--", "sh", "-c", job]];
-    (code(&place.output(&words.concat())), another_run(&place))
+fn run_then_retry(options: &[&str], job: &str) -> (i32, i32) {
+    let dir = TestDir::new();
+    let args = [&["run", "cron", "--min-hold", "10m"], options, &["--", "sh", "-c", job]];
+    (code(&dir.output(&args.concat())), try_run(&dir))
 }
 
 #[test]
-fn a_job_that_is_done_keeps_others_out_and_one_that_failed_too() {
-    assert_eq!(after(&[], "true"), (0, 75));
-    assert_eq!(after(&[], "exit 3"), (3, 75));
-    assert_eq!(after(&["--reopen-on-failure"], "true"), (0, 75));
+fn finished_job_starts_cooldown_even_if_it_failed() {
+    assert_eq!(run_then_retry(&[], "true"), (0, 75));
+    assert_eq!(run_then_retry(&[], "exit 3"), (3, 75));
+    assert_eq!(run_then_retry(&["--reopen-on-failure"], "true"), (0, 75));
 }
 
 #[test]
-fn a_job_that_was_killed_or_never_ran_leaves_the_lock_open() {
-    assert_eq!(after(&[], "kill -KILL $$"), (137, 0));
-    assert_eq!(after(&[], "sh -c 'kill -KILL $$'; exit $?"), (137, 0), "as a shell reports it");
-    assert_eq!(after(&["--reopen-on-failure"], "exit 3"), (3, 0));
-    let place = Place::new();
+fn killed_or_unstarted_job_starts_no_cooldown() {
+    assert_eq!(run_then_retry(&[], "kill -KILL $$"), (137, 0));
+    assert_eq!(
+        run_then_retry(&[], "sh -c 'kill -KILL $$'; exit $?"),
+        (137, 0),
+        "as a shell reports it"
+    );
+    assert_eq!(run_then_retry(&["--reopen-on-failure"], "exit 3"), (3, 0));
+    let dir = TestDir::new();
     let missing = ["run", "cron", "--min-hold", "10m", "--", "./no-such-job"];
-    assert_eq!((code(&place.output(&missing)), another_run(&place)), (127, 0));
+    assert_eq!((code(&dir.output(&missing)), try_run(&dir)), (127, 0));
 }
 
 #[test]
-fn a_job_that_was_told_to_end_is_done_only_if_it_says_so() {
-    for (ends, next) in [("exit 1", 0), ("exit 0", 75)] {
-        let place = Place::new();
-        let job = format!("trap '{ends}' TERM; touch up; while :; do sleep 0.05; done");
-        let words = ["run", "cron", "--min-hold", "10m", "--", "sh", "-c", &job];
-        let mut run = place.start("run", &words);
-        until_exists(&place.path("up"));
+fn terminated_job_starts_cooldown_only_if_it_exits_0() {
+    for (on_term, expected) in [("exit 1", 0), ("exit 0", 75)] {
+        let dir = TestDir::new();
+        let job = format!("trap '{on_term}' TERM; touch up; while :; do sleep 0.05; done");
+        let args = ["run", "cron", "--min-hold", "10m", "--", "sh", "-c", &job];
+        let mut run = dir.start("run", &args);
+        wait_for_file(&dir.path("up"));
         run.signal("TERM");
-        run.end();
-        assert_eq!(another_run(&place), next, "{ends}");
+        run.wait();
+        assert_eq!(try_run(&dir), expected, "{on_term}");
     }
 }
 
 /// The keeper releases the lock on behalf of the killed process.
 #[test]
-fn a_killed_leasehold_leaves_the_lock_open() {
-    let place = Place::new();
-    let words = ["run", "cron", "--min-hold", "10m", "--", "sh", "-c", "touch up; sleep 300"];
-    let mut run = place.start("run", &words);
-    until_exists(&place.path("up"));
+fn killed_leasehold_starts_no_cooldown() {
+    let dir = TestDir::new();
+    let args = ["run", "cron", "--min-hold", "10m", "--", "sh", "-c", "touch up; sleep 300"];
+    let mut run = dir.start("run", &args);
+    wait_for_file(&dir.path("up"));
     run.signal("KILL");
-    run.end();
-    until("the release", || (another_run(&place) == 0).then_some(()));
+    run.wait();
+    wait_for("the release", || (try_run(&dir) == 0).then_some(()));
 }
 
 #[test]
-fn a_leasehold_that_is_killed_after_its_job_was_done_leaves_the_lock_closed() {
-    let place = Place::new();
+fn leasehold_killed_after_job_finished_starts_cooldown() {
+    let dir = TestDir::new();
     let job = ["--", "sh", "-c", "sleep 300 & exit 0"];
-    let words = [&["run", "cron", "--min-hold", "10m", "--wait-tree"][..], &job];
-    let mut run = place.start("run", &words.concat());
+    let args = [&["run", "cron", "--min-hold", "10m", "--wait-tree"][..], &job];
+    let mut run = dir.start("run", &args.concat());
     let keeper = run.only_child();
-    until("the job to exit", || (names(&children(keeper)) == ["sleep\n"]).then_some(()));
+    wait_for("the job to exit", || (process_names(&children(keeper)) == ["sleep\n"]).then_some(()));
     run.signal("KILL");
-    run.end();
-    until("the release", || {
-        (place.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
+    run.wait();
+    wait_for("the release", || {
+        (dir.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
     });
 }
 
-fn names(processes: &[i32]) -> Vec<String> {
+fn process_names(processes: &[i32]) -> Vec<String> {
     let name = |pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     processes.iter().map(name).collect()
 }
 
 #[test]
-fn a_closed_lock_is_opened_by_hand_and_one_in_use_is_not() {
-    let place = Place::new();
-    let done = ["run", "cron", "--min-hold", "10m", "--", "true"];
-    let again = ["run", "cron", "--reopen", "--wait", "0s", "--", "echo", "again"];
-    assert_eq!(code(&place.output(&done)), 0);
-    assert_eq!(another_run(&place), 75);
+fn reopen_cancels_cooldown_but_not_live_hold() {
+    let dir = TestDir::new();
+    let first = ["run", "cron", "--min-hold", "10m", "--", "true"];
+    let reopen = ["run", "cron", "--reopen", "--wait", "0s", "--", "echo", "again"];
+    assert_eq!(code(&dir.output(&first)), 0);
+    assert_eq!(try_run(&dir), 75);
 
-    let output = place.output(&again);
+    let output = dir.output(&reopen);
     assert_eq!((code(&output), out(&output).as_str()), (0, "again\n"), "{output:?}");
 
-    let mut run = place.start("run", &["run", "cron", "--", "sh", "-c", "touch up; sleep 300"]);
-    until_exists(&place.path("up"));
-    assert_eq!(code(&place.output(&again)), 75, "another run holds the lock");
-    assert!(!run.has_ended());
+    let mut run = dir.start("run", &["run", "cron", "--", "sh", "-c", "touch up; sleep 300"]);
+    wait_for_file(&dir.path("up"));
+    assert_eq!(code(&dir.output(&reopen)), 75, "another run holds the lock");
+    assert!(!run.has_exited());
 }
 
 /// The previous holder may still be running.
 #[test]
-fn a_lock_that_lock_delay_keeps_closed_is_not_opened() {
-    let place = Place::new();
-    let words = ["run", "cron", "--ttl", "400ms", "--lock-delay", "10m", "--", "sleep", "300"];
-    let mut run = place.start("run", &words);
+fn reopen_does_not_cancel_lock_delay() {
+    let dir = TestDir::new();
+    let args = ["run", "cron", "--ttl", "400ms", "--lock-delay", "10m", "--", "sleep", "300"];
+    let mut run = dir.start("run", &args);
     let keeper = run.only_child();
     // Kill both, as in a power cut, so that neither releases the lock.
     // The keeper goes first: the kernel would continue a stopped keeper once it is orphaned.
     run.signal("STOP");
-    send(keeper, "KILL");
+    send_signal(keeper, "KILL");
     run.signal("KILL");
-    run.end();
-    until("the lease to expire", || {
-        (place.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
+    run.wait();
+    wait_for("the lease to expire", || {
+        (dir.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
     });
 
-    let again = ["run", "cron", "--reopen", "--wait", "0s", "--", "true"];
-    assert_eq!(code(&place.output(&again)), 75);
+    let reopen = ["run", "cron", "--reopen", "--wait", "0s", "--", "true"];
+    assert_eq!(code(&dir.output(&reopen)), 75);
 }

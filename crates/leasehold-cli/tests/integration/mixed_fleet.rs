@@ -1,20 +1,20 @@
 //! During an upgrade, processes of an earlier release and of this build take turns on one lock.
 
 use crate::support::server::Server;
-use crate::support::{Place, until, until_exists};
+use crate::support::{TestDir, wait_for, wait_for_file};
 use leasehold_testkit::postgres::PostgresServer;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-const NEW: &str = env!("CARGO_BIN_EXE_leasehold");
+const NEW_BINARY: &str = env!("CARGO_BIN_EXE_leasehold");
 
-const EACH: usize = 4;
+const WORKERS_PER_VERSION: usize = 4;
 
-const TURNS: usize = 200;
+const TOTAL_TURNS: usize = 200;
 
 /// Increments the number in a file. Without a lock, some updates would be lost.
-const ADD: &str = "n=$(cat count); echo $((n + 1)) >count";
+const INCREMENT: &str = "n=$(cat count); echo $((n + 1)) >count";
 
 /// Defines a release's module, with one test per function. Each is given the release's binary.
 macro_rules! release {
@@ -31,119 +31,126 @@ macro_rules! release {
 }
 
 release!(f572e2c in "LEASEHOLD_RELEASE_F572E2C":
-    both_kinds_take_turns_on_redis,
-    both_kinds_take_turns_on_sqlite,
-    both_kinds_take_turns_on_postgres,
-    a_run_inside_one_of_the_other_kind_joins_it
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    nested_run_joins_across_versions
 );
 
 release!(bebb3f0 in "LEASEHOLD_RELEASE_BEBB3F0":
-    both_kinds_take_turns_on_redis,
-    both_kinds_take_turns_on_sqlite,
-    both_kinds_take_turns_on_postgres,
-    both_kinds_take_turns_on_etcd,
-    #[cfg(feature = "objects")] both_kinds_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] both_kinds_take_turns_on_kubernetes,
-    a_run_inside_one_of_the_other_kind_joins_it,
-    a_semaphore_keeps_its_limit_after_an_old_reader_or_mutex
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    versions_take_turns_on_etcd,
+    #[cfg(feature = "objects")] versions_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
+    nested_run_joins_across_versions,
+    semaphore_keeps_limit_after_old_reader_or_mutex
 );
 
 release!(b25a8772 in "LEASEHOLD_RELEASE_B25A8772":
-    both_kinds_take_turns_on_redis,
-    both_kinds_take_turns_on_sqlite,
-    both_kinds_take_turns_on_postgres,
-    both_kinds_take_turns_on_mysql,
-    both_kinds_take_turns_on_etcd,
-    #[cfg(feature = "objects")] both_kinds_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] both_kinds_take_turns_on_kubernetes,
-    a_run_inside_one_of_the_other_kind_joins_it,
-    a_semaphore_keeps_its_limit_after_an_old_reader_or_mutex
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    versions_take_turns_on_mysql,
+    versions_take_turns_on_etcd,
+    #[cfg(feature = "objects")] versions_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
+    nested_run_joins_across_versions,
+    semaphore_keeps_limit_after_old_reader_or_mutex
 );
 
-fn both_kinds_take_turns_on_redis(old: &str) {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
-    take_turns(old, &place, &server.url());
+fn versions_take_turns_on_redis(old: &str) {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    take_turns(old, &dir, &server.url());
 }
 
-fn both_kinds_take_turns_on_sqlite(old: &str) {
-    let place = Place::new();
-    take_turns(old, &place, &place.url());
+fn versions_take_turns_on_sqlite(old: &str) {
+    let dir = TestDir::new();
+    take_turns(old, &dir, &dir.url());
 }
 
-fn both_kinds_take_turns_on_postgres(old: &str) {
-    take_turns(old, &Place::new(), &PostgresServer::start().url());
+fn versions_take_turns_on_postgres(old: &str) {
+    take_turns(old, &TestDir::new(), &PostgresServer::start().url());
 }
 
-fn both_kinds_take_turns_on_mysql(old: &str) {
+fn versions_take_turns_on_mysql(old: &str) {
     let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE IF NOT EXISTS leasehold");
-    take_turns(old, &Place::new(), &server.url("leasehold"));
+    take_turns(old, &TestDir::new(), &server.url("leasehold"));
 }
 
-fn both_kinds_take_turns_on_etcd(old: &str) {
-    take_turns(old, &Place::new(), &leasehold_testkit::etcd::EtcdServer::start().url());
+fn versions_take_turns_on_etcd(old: &str) {
+    take_turns(old, &TestDir::new(), &leasehold_testkit::etcd::EtcdServer::start().url());
 }
 
 #[cfg(feature = "objects")]
-fn both_kinds_take_turns_on_objects(old: &str) {
-    take_turns(old, &Place::new(), &leasehold_testkit::minio::MinioServer::start().url());
+fn versions_take_turns_on_objects(old: &str) {
+    take_turns(old, &TestDir::new(), &leasehold_testkit::minio::MinioServer::start().url());
 }
 
 #[cfg(feature = "kubernetes")]
-fn both_kinds_take_turns_on_kubernetes(old: &str) {
-    take_turns(old, &Place::new(), &leasehold_testkit::kubernetes::KubeServer::start().url());
+fn versions_take_turns_on_kubernetes(old: &str) {
+    take_turns(old, &TestDir::new(), &leasehold_testkit::kubernetes::KubeServer::start().url());
 }
 
 /// When the old version releases the lock, it grants the waiters by its own rules.
-fn a_semaphore_keeps_its_limit_after_an_old_reader_or_mutex(old: &str) {
-    let (file, server) = (Place::new(), PostgresServer::start());
-    for url in [file.url(), server.url()] {
-        for first in [&["--shared"][..], &[]] {
-            let place = Place::new();
-            let command = |program: &str, words: &[&str]| {
+fn semaphore_keeps_limit_after_old_reader_or_mutex(old: &str) {
+    let (sqlite, server) = (TestDir::new(), PostgresServer::start());
+    for url in [sqlite.url(), server.url()] {
+        for first_options in [&["--shared"][..], &[]] {
+            let dir = TestDir::new();
+            let command = |program: &str, args: &[&str]| {
                 let mut command = Command::new(program);
-                command.args(words).current_dir(place.path("")).env("LEASEHOLD_URL", &url);
+                command.args(args).current_dir(dir.path("")).env("LEASEHOLD_URL", &url);
                 command
             };
-            let count = |list: &str| {
-                let seen = command(NEW, &["inspect", "a", "--json"]).output().unwrap().stdout;
-                let seen: serde_json::Value = serde_json::from_slice(&seen).unwrap();
-                seen[list].as_array().unwrap().len()
+            let count = |field: &str| {
+                let stdout =
+                    command(NEW_BINARY, &["inspect", "a", "--json"]).output().unwrap().stdout;
+                let lock: serde_json::Value = serde_json::from_slice(&stdout).unwrap();
+                lock[field].as_array().unwrap().len()
             };
             let mut runs = Vec::new();
             let mut run = |program, options: &[&str], script| {
-                let words = [&["run", "a"], options, &["--", "sh", "-c", script]].concat();
+                let args = [&["run", "a"], options, &["--", "sh", "-c", script]].concat();
                 runs.push(
-                    place.start_command(&format!("run{}", runs.len()), command(program, &words)),
+                    dir.start_command(&format!("run{}", runs.len()), command(program, &args)),
                 );
-                until("the claim", || {
+                wait_for("the claim", || {
                     (count("holders") + count("waiters") == runs.len()).then_some(())
                 });
             };
-            run(old, first, "until test -e go; do sleep 0.05; done");
+            run(old, first_options, "until test -e go; do sleep 0.05; done");
             run(old, &["--shared"], "until test -e go; do sleep 0.05; done");
             for _ in 0..5 {
-                run(NEW, &["--permits", "1/2"], "touch up; until test -e end; do sleep 0.05; done");
+                run(
+                    NEW_BINARY,
+                    &["--permits", "1/2"],
+                    "touch up; until test -e end; do sleep 0.05; done",
+                );
             }
 
-            std::fs::write(place.path("go"), "").unwrap();
-            until_exists(&place.path("up"));
+            std::fs::write(dir.path("go"), "").unwrap();
+            wait_for_file(&dir.path("up"));
 
-            assert!(count("waiters") >= 3, "{url} after {first:?}");
-            std::fs::write(place.path("end"), "").unwrap();
-            assert!(runs.iter_mut().all(|run| run.end().success()));
+            assert!(count("waiters") >= 3, "{url} after {first_options:?}");
+            std::fs::write(dir.path("end"), "").unwrap();
+            assert!(runs.iter_mut().all(|run| run.wait().success()));
         }
     }
 }
 
-fn a_run_inside_one_of_the_other_kind_joins_it(old: &str) {
-    let place = Place::new();
-    let server = Server::start(&place, &[]);
+fn nested_run_joins_across_versions(old: &str) {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
 
-    for (outer, inner, url) in
-        [(old, NEW, server.url()), (NEW, old, server.url() + "/0"), (NEW, old, server.url())]
-    {
+    for (outer, inner, url) in [
+        (old, NEW_BINARY, server.url()),
+        (NEW_BINARY, old, server.url() + "/0"),
+        (NEW_BINARY, old, server.url()),
+    ] {
         let mut run = Command::new(outer);
         run.args(["run", "a", "--", inner, "run", "a", "--wait", "0s", "--", "echo", "joined"]);
         let output = run.env("LEASEHOLD_URL", url).output().unwrap();
@@ -152,37 +159,38 @@ fn a_run_inside_one_of_the_other_kind_joins_it(old: &str) {
     }
 }
 
-fn take_turns(old: &str, place: &Place, url: &str) {
-    std::fs::write(place.path("count"), "0").unwrap();
-    let taken = &AtomicUsize::new(0);
+fn take_turns(old: &str, dir: &TestDir, url: &str) {
+    std::fs::write(dir.path("count"), "0").unwrap();
+    let total = &AtomicUsize::new(0);
 
     let turns = thread::scope(|scope| {
-        let kinds = [old, NEW];
-        let running = kinds.map(|program| {
-            [(); EACH].map(|()| scope.spawn(move || add_often(program, (place, url), taken)))
+        let binaries = [old, NEW_BINARY];
+        let workers = binaries.map(|program| {
+            [(); WORKERS_PER_VERSION]
+                .map(|()| scope.spawn(move || run_worker(program, (dir, url), total)))
         });
-        running.map(|kind| kind.map(|adding| adding.join().unwrap()).iter().sum::<usize>())
+        workers.map(|group| group.map(|worker| worker.join().unwrap()).iter().sum::<usize>())
     });
 
-    let counted: usize = place.read("count").trim().parse().unwrap();
-    assert_eq!(counted, turns[0] + turns[1], "two processes held the lock at once");
+    let counter: usize = dir.read("count").trim().parse().unwrap();
+    assert_eq!(counter, turns[0] + turns[1], "two processes held the lock at once");
     // The queue is FIFO, so each version gets about half of the turns.
-    assert!(turns.iter().all(|kind| kind * 5 > counted), "turns of [old, new]: {turns:?}");
+    assert!(turns.iter().all(|count| count * 5 > counter), "turns of [old, new]: {turns:?}");
 }
 
 /// Increments the counter until all turns are taken. Returns how many turns this worker took.
-fn add_often(program: &str, (place, url): (&Place, &str), taken: &AtomicUsize) -> usize {
-    let mut own = 0;
-    while taken.load(Ordering::Relaxed) < TURNS {
+fn run_worker(program: &str, (dir, url): (&TestDir, &str), total: &AtomicUsize) -> usize {
+    let mut own_turns = 0;
+    while total.load(Ordering::Relaxed) < TOTAL_TURNS {
         let mut run = Command::new(program);
-        run.args(["run", "count", "--quiet", "--wait", "5m", "--", "sh", "-c", ADD])
-            .current_dir(place.path(""))
+        run.args(["run", "count", "--quiet", "--wait", "5m", "--", "sh", "-c", INCREMENT])
+            .current_dir(dir.path(""))
             .env("LEASEHOLD_URL", url)
             .stdin(Stdio::null());
         let output = run.output().unwrap();
         assert!(output.status.success(), "{program}: {output:?}");
-        taken.fetch_add(1, Ordering::Relaxed);
-        own += 1;
+        total.fetch_add(1, Ordering::Relaxed);
+        own_turns += 1;
     }
-    own
+    own_turns
 }

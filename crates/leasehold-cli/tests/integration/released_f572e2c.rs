@@ -3,31 +3,31 @@
 //! They use every command, option and variable that the CLI had at commit f572e2c, and the output
 //! that scripts parse. They never lose an assertion.
 
-use crate::support::metrics::{Metrics, Served};
-use crate::support::{Place, code, err, out, until, until_exists};
+use crate::support::metrics::{Metrics, ServeProcess};
+use crate::support::{TestDir, code, err, out, wait_for, wait_for_file};
 use serde_json::Value;
 use std::process::{Command, Output};
 
 /// Scripts compare this word.
-fn word(output: &Output) -> String {
+fn first_word(output: &Output) -> String {
     out(output).chars().take_while(|c| c.is_alphabetic()).collect()
 }
 
 /// Returns the JSON that a command printed, and checks that it has these keys.
 fn json(output: &Output, keys: &[&str]) -> Value {
     let value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    has(&value, keys);
+    assert_keys(&value, keys);
     value
 }
 
-fn has(value: &Value, keys: &[&str]) {
+fn assert_keys(value: &Value, keys: &[&str]) {
     for key in keys {
         assert!(value.get(key).is_some(), "{key} is missing in {value}");
     }
 }
 
-const LOCK: [&str; 3] = ["name", "holders", "waiters"];
-const CLAIM: [&str; 10] = [
+const LOCK_KEYS: [&str; 3] = ["name", "holders", "waiters"];
+const CLAIM_KEYS: [&str; 10] = [
     "claim",
     "foreign",
     "token",
@@ -41,8 +41,8 @@ const CLAIM: [&str; 10] = [
 ];
 
 #[test]
-fn a_script_holds_a_lock_over_several_steps() {
-    let place = Place::new();
+fn script_holds_lock_over_several_steps() {
+    let place = TestDir::new();
     let script = "lock=$($LEASEHOLD acquire build --ttl 10m)
         eval \"$lock\"
         $LEASEHOLD run build --claim $claim -- sh -c 'echo step $LEASEHOLD_TOKEN'
@@ -62,8 +62,8 @@ fn a_script_holds_a_lock_over_several_steps() {
 }
 
 #[test]
-fn acquire_renew_and_release() {
-    let place = Place::new();
+fn acquire_renew_and_release_keep_their_output() {
+    let place = TestDir::new();
     let words = ["acquire", "a", "--ttl", "10m", "--max-hold", "1h", "--min-hold", "0s"];
     let more = ["--lock-delay", "0s", "--wait", "10s", "--busy-exit", "9", "--label", "mine", "-q"];
     let text = out(&place.output(&[&words[..], &more].concat()));
@@ -76,39 +76,39 @@ fn acquire_renew_and_release() {
     assert_eq!((code(&busy), out(&busy).as_str()), (75, ""));
 
     let renewed = place.output(&["renew", "a", "--claim", claim, "--ttl", "20m"]);
-    assert_eq!((code(&renewed), word(&renewed).as_str()), (0, "renewed"));
+    assert_eq!((code(&renewed), first_word(&renewed).as_str()), (0, "renewed"));
     let renewed = place.output(&["renew", "a", "--claim", claim, "--json"]);
     assert_eq!(json(&renewed, &["name", "claim", "lease_left_ms"])["answer"], "renewed");
     let released = place.output(&["release", "a", "--claim", claim]);
-    assert_eq!((code(&released), word(&released).as_str()), (0, "released"));
+    assert_eq!((code(&released), first_word(&released).as_str()), (0, "released"));
 
     let lost = place.output(&["renew", "a", "--claim", claim]);
-    assert_eq!((code(&lost), word(&lost).as_str()), (70, "lost"));
+    assert_eq!((code(&lost), first_word(&lost).as_str()), (70, "lost"));
     assert_eq!(
         json(&place.output(&["renew", "a", "--claim", claim, "--json"]), &[])["answer"],
         "lost"
     );
     let gone = place.output(&["release", "a", "--claim", claim]);
-    assert_eq!((code(&gone), word(&gone).as_str()), (70, "gone"));
+    assert_eq!((code(&gone), first_word(&gone).as_str()), (70, "gone"));
     let next =
         json(&place.output(&["acquire", "a", "--json"]), &["name", "token", "lease_left_ms"]);
     let taken = place.output(&["release", "a", "--claim", claim]);
-    assert_eq!((code(&taken), word(&taken).as_str()), (70, "taken"));
+    assert_eq!((code(&taken), first_word(&taken).as_str()), (70, "taken"));
     let taken = json(&place.output(&["release", "a", "--claim", claim, "--json"]), &["name"]);
     assert_eq!((&taken["answer"], &taken["by"]), (&"taken".into(), &next["claim"]));
 }
 
 #[test]
-fn list_inspect_and_release_by_force() {
-    let place = Place::new();
+fn list_inspect_and_force_release_keep_their_output() {
+    let place = TestDir::new();
     place.output(&["acquire", "a:1", "--ttl", "1h", "--label", "mine"]);
     place.output(&["acquire", "b:1", "--ttl", "1h"]);
 
     let listed = json(&place.output(&["list", "a:?", "--json"]), &[]);
     assert_eq!(listed.as_array().unwrap().len(), 1);
-    has(&listed[0], &LOCK);
-    has(&listed[0]["holders"][0], &CLAIM);
-    let seen = json(&place.output(&["inspect", "a:1", "--json"]), &LOCK);
+    assert_keys(&listed[0], &LOCK_KEYS);
+    assert_keys(&listed[0]["holders"][0], &CLAIM_KEYS);
+    let seen = json(&place.output(&["inspect", "a:1", "--json"]), &LOCK_KEYS);
     let holder = &seen["holders"][0];
     assert_eq!((&holder["state"], &holder["label"]), (&"detached".into(), &"mine".into()));
     assert!(out(&place.output(&["list"])).contains("b:1"));
@@ -116,22 +116,22 @@ fn list_inspect_and_release_by_force() {
 
     let state = || place.inspect("a:1")["holders"][0]["state"].clone();
     let forced = place.output(&["release", "a:1", "--force"]);
-    assert_eq!((code(&forced), word(&forced).as_str()), (0, "revoked"));
+    assert_eq!((code(&forced), first_word(&forced).as_str()), (0, "revoked"));
     assert_eq!(state(), "revoked");
     let forced = place.output(&["release", "a:1", "--force", "--now", "--json"]);
     let forced = json(&forced, &["name"]);
     assert_eq!((&forced["answer"], &forced["holds"]), (&"revoked".into(), &1.into()));
     let short = ["run", "a:1", "--min-hold", "1h", "--", "sh", "-c"];
     let script = "$LEASEHOLD inspect a:1 --json";
-    let inside = json(&place.output(&[&short[..], &[script]].concat()), &LOCK);
+    let inside = json(&place.output(&[&short[..], &[script]].concat()), &LOCK_KEYS);
     let holder = &inside["holders"][0];
     assert_eq!((&holder["state"], &holder["program"]), (&"live".into(), &"sh".into()));
     assert_eq!(state(), "cooldown");
 }
 
 #[test]
-fn run_with_all_its_options() {
-    let place = Place::new();
+fn run_accepts_all_options() {
+    let place = TestDir::new();
     let script = "echo $LEASEHOLD_NAME $LEASEHOLD_CLAIM $LEASEHOLD_TOKEN
         $LEASEHOLD run a -q --wait 0s --report inner -- true
         exit 7";
@@ -147,7 +147,10 @@ fn run_with_all_its_options() {
     let outer = report("outer");
     let found = format!("a {} {}\n", outer["claim"].as_str().unwrap(), outer["token"]);
     assert_eq!(out(&output), found);
-    has(&outer, &["name", "asked_at", "granted_at", "waited_ms", "ended_at", "lost", "error"]);
+    assert_keys(
+        &outer,
+        &["name", "asked_at", "granted_at", "waited_ms", "ended_at", "lost", "error"],
+    );
     assert_eq!((&outer["command"]["exited"], &outer["exit_code"]), (&7.into(), &7.into()));
     assert_eq!((&outer["joined"], &outer["release"]), (&false.into(), &"released".into()));
     assert_eq!(
@@ -168,8 +171,8 @@ fn run_with_all_its_options() {
 }
 
 #[test]
-fn exit_codes() {
-    let place = Place::new();
+fn exit_codes_are_stable() {
+    let place = TestDir::new();
     let run = |words: &[&str]| code(&place.output(&[&["run", "a", "-q"], words].concat()));
     assert_eq!(run(&["--", "true"]), 0);
     assert_eq!(run(&["--", "sh", "-c", "kill -TERM $$"]), 143);
@@ -182,16 +185,16 @@ fn exit_codes() {
     assert_eq!(run(&[&warned[..], &["sleep 2; exit 9"]].concat()), 9);
 
     let mut holder = place.start("holder", &["run", "a", "--", "sh", "-c", "touch up; sleep 60"]);
-    until_exists(&place.path("up"));
+    wait_for_file(&place.path("up"));
     assert_eq!(run(&["--wait", "0s", "--", "true"]), 75);
     assert_eq!(run(&["--wait", "0s", "--busy-exit", "0", "--", "true"]), 0);
     holder.signal("TERM");
-    assert_eq!(holder.end().code(), Some(143));
+    assert_eq!(holder.wait().code(), Some(143));
 }
 
 #[test]
-fn stores() {
-    let place = Place::new();
+fn store_options_and_variables_are_accepted() {
+    let place = TestDir::new();
     std::fs::write(place.path("url"), place.url()).unwrap();
     place.output(&["acquire", "a", "--ttl", "1h"]);
     let run = |options: &[&str], variables: &[(&str, &str)]| {
@@ -222,35 +225,35 @@ fn stores() {
 }
 
 #[test]
-fn serve_and_top() {
-    let place = Place::new();
+fn serve_and_top_keep_their_interface() {
+    let place = TestDir::new();
     place.output(&["acquire", "a:1", "--ttl", "1h"]);
     place.output(&["acquire", "b:1", "--ttl", "1h"]);
-    let mut served = Served::start(&place, place.leasehold(&["serve", "a:*", "--max", "10"]));
+    let mut served = ServeProcess::start(&place, place.leasehold(&["serve", "a:*", "--max", "10"]));
 
-    let held = || served.metrics().of("leasehold_resource_held", "a:1");
-    assert_eq!(until("the lock", held), 1.0);
+    let held = || served.metrics().for_lock("leasehold_resource_held", "a:1");
+    assert_eq!(wait_for("the lock", held), 1.0);
     let seen = served.metrics();
     for name in ["lease_left_seconds", "hold_seconds", "waiters"] {
-        assert!(seen.of(&format!("leasehold_resource_{name}"), "a:1").is_some(), "{name}");
+        assert!(seen.for_lock(&format!("leasehold_resource_{name}"), "a:1").is_some(), "{name}");
     }
     let totals = ["up", "resources", "holders", "waiters"];
     let total = |name: &str| seen.get(&format!("leasehold_store_{name}"));
     assert_eq!(totals.map(total), [1.0, 1.0, 1.0, 0.0]);
-    assert_eq!(served.ask("GET", "/healthz").status, 200);
-    served.end("TERM");
+    assert_eq!(served.request("GET", "/healthz").status, 200);
+    served.stop("TERM");
 
     let top = place.output(&["top", "--every", "1s"]);
     assert!(code(&top) == 64 && err(&top).contains("terminal"), "{top:?}");
 }
 
 #[test]
-fn bench() {
-    let place = Place::new();
+fn bench_keeps_its_options_and_output() {
+    let place = TestDir::new();
     let load = ["--ttl", "10s", "--tasks", "2", "--clients", "2", "--seconds", "0.1", "--json"];
     let measured = place.output(&[&["bench", "--url", "memory:"], &load[..]].concat());
     let measured = json(&measured, &["store", "uncontended", "contended", "hand_off", "overlaps"]);
-    has(&measured["uncontended"], &["cycles_per_s", "acquire_us", "release_us"]);
+    assert_keys(&measured["uncontended"], &["cycles_per_s", "acquire_us", "release_us"]);
 
     let sale =
         ["bench", "--verify", "--ttl", "500ms", "--processes", "4", "--buyers", "4", "--json"];
@@ -261,12 +264,12 @@ fn bench() {
 }
 
 #[test]
-fn doctor_completions_and_man() {
-    let place = Place::new();
+fn doctor_completions_and_man_keep_their_output() {
+    let place = TestDir::new();
     let checked = place.output(&["doctor", "--json"]);
     let report = json(&checked, &["store", "checks", "worst"]);
     assert_eq!(report["exit_code"], code(&checked));
-    has(&report["checks"][0], &["id", "severity", "title", "seen", "means", "do"]);
+    assert_keys(&report["checks"][0], &["id", "severity", "title", "seen", "means", "do"]);
     for option in ["-v", "--verbose"] {
         assert!(out(&place.output(&["doctor", option])).contains("sqlite."));
     }

@@ -5,7 +5,7 @@
 //! connection to the server. It tries that flock as soon as its acquire returns.
 
 use crate::support::server::Server;
-use crate::support::{Place, Running, until};
+use crate::support::{Process, TestDir, wait_for};
 use leasehold::blocking::{Client, Guard};
 use leasehold_testkit::proxy::Proxy;
 use std::fs::{self, File};
@@ -15,12 +15,12 @@ use std::thread;
 use std::time::Duration;
 
 /// Longer than any fault takes, even with many parallel rounds on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const GRANT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A tree that ignores termination signals, with a child in its own session, and an orphan. It
 /// forks slowly: many trees that fork constantly delay each other's exit, because of the kernel's
 /// locks on the shells' memory.
-const TREE: &str = "
+const TREE_SCRIPT: &str = "
     trap '' TERM HUP INT QUIT
     exec 9>tree; flock 9
     (setsid sh -c 'trap \"\" TERM HUP INT QUIT; while :; do sleep 1; done' &)
@@ -30,9 +30,9 @@ const TREE: &str = "
 
 /// Runs several rounds in parallel. Retries a round for which `fault` returns false: on a busy
 /// machine, a holder may lose its lock too early.
-fn side_by_side(fault: impl Fn(u64) -> bool + Copy + Send + 'static) {
-    leasehold_testkit::rounds::run_concurrently(move |run| {
-        assert!((0..8).any(|_| fault(run)), "round {run} lost its lock too early every time")
+fn run_rounds(fault: impl Fn(u64) -> bool + Copy + Send + 'static) {
+    leasehold_testkit::rounds::run_concurrently(move |round| {
+        assert!((0..8).any(|_| fault(round)), "round {round} lost its lock too early every time")
     });
 }
 
@@ -43,117 +43,129 @@ struct Store<S> {
 }
 
 /// A `leasehold run` that reaches its store through a proxy.
-struct Scene<S = Server> {
-    place: Place,
+struct Scenario<S = Server> {
+    dir: TestDir,
     server: S,
     url: String,
     /// The name of the lock.
     name: String,
     proxy: Proxy,
-    holder: Running,
+    holder: Process,
     ttl: Duration,
-    run: u64,
+    round: u64,
 }
 
-impl Scene {
-    fn new(run: u64) -> Scene {
-        Scene::with(run, &[], "")
+impl Scenario {
+    fn new(round: u64) -> Scenario {
+        Scenario::with_redis(round, &[], "")
     }
 
     /// `userinfo` is `name:password@`, or empty.
-    fn with(run: u64, options: &[&str], user: &str) -> Scene {
-        let place = Place::new();
-        let server = Server::start(&place, options);
+    fn with_redis(round: u64, options: &[&str], userinfo: &str) -> Scenario {
+        let dir = TestDir::new();
+        let server = Server::start(&dir, options);
         server.query("ACL SETUSER holder on >secret ~* &* +@all");
         let (url, port) = (server.url(), server.port());
-        Scene::on(place, Store { server, url, port }, user, run)
+        Scenario::with_store(dir, Store { server, url, port }, userinfo, round)
     }
 }
 
-impl<S> Scene<S> {
-    fn on(place: Place, store: Store<S>, user: &str, run: u64) -> Scene<S> {
+impl<S> Scenario<S> {
+    fn with_store(dir: TestDir, store: Store<S>, userinfo: &str, round: u64) -> Scenario<S> {
         let Store { server, url, port } = store;
         let (proxy, name, ttl) =
-            (Proxy::for_port(port), format!("a{run}"), leasehold_testkit::rounds::ttl(run));
-        let through_proxy = url
+            (Proxy::for_port(port), format!("a{round}"), leasehold_testkit::rounds::ttl(round));
+        let proxy_url = url
             .replace(&format!(":{port}"), &format!(":{}", proxy.port()))
-            .replace("//", &format!("//{user}"));
+            .replace("//", &format!("//{userinfo}"));
         let ttl_text = format!("{}ms", ttl.as_millis());
-        let words =
-            ["run", &name, "--url", &through_proxy, "--ttl", &ttl_text, "--", "bash", "-c", TREE];
-        let start = || place.start("holder", &words);
+        let args = [
+            "run",
+            &name,
+            "--url",
+            &proxy_url,
+            "--ttl",
+            &ttl_text,
+            "--",
+            "bash",
+            "-c",
+            TREE_SCRIPT,
+        ];
+        let start = || dir.start("holder", &args);
         let mut holder = start();
-        until("the command to start", || {
+        wait_for("the command to start", || {
             // On a busy machine, too little of the lease may be left to start the command.
             if let Ok(Some(_)) = holder.0.try_wait() {
                 holder = start();
             }
-            place.path("up").exists().then_some(())
+            dir.path("up").exists().then_some(())
         });
-        Scene { place, server, url, name, proxy, holder, ttl, run }
+        Scenario { dir, server, url, name, proxy, holder, ttl, round }
     }
 
     /// Injects `fault` while a contender waits, asserts that the tree is gone at the contender's
     /// grant, and calls `recover`. Returns false if the lock was lost before the fault. The tree
     /// must be gone in that case too.
-    fn play(
+    fn inject(
         mut self,
-        break_it: impl FnOnce(&mut Scene<S>),
-        mend: impl FnOnce(&mut Scene<S>),
+        fault: impl FnOnce(&mut Scenario<S>),
+        recover: impl FnOnce(&mut Scenario<S>),
     ) -> bool {
         let client = Client::connect(&self.url).unwrap();
         let lock = client.mutex(&self.name).unwrap().ttl(self.ttl);
-        let (granted, grant) = channel();
-        let dir = self.place.path("");
-        let waiting = thread::spawn(move || {
+        let (grant_tx, grant_rx) = channel();
+        let cwd = self.dir.path("");
+        let contender = thread::spawn(move || {
             let guard = lock.acquire();
-            let gone = File::open(dir.join("tree")).unwrap().try_lock().is_ok() || !runs_any(&dir);
-            granted.send((guard, gone)).unwrap();
+            let was_gone = File::open(cwd.join("tree")).unwrap().try_lock().is_ok()
+                || !any_tree_process_runs(&cwd);
+            grant_tx.send((guard, was_gone)).unwrap();
         });
-        let in_line = || client.inspect(&self.name).is_ok_and(|seen| seen.waiters.len() == 1);
-        until("the contender", || (in_line() || waiting.is_finished()).then_some(()));
-        thread::sleep(self.ttl * u32::try_from(self.run % 7).unwrap() / 10);
-        let is_void = is_tree_gone(&self.place) || waiting.is_finished();
-        if !is_void {
-            break_it(&mut self);
+        let is_queued = || client.inspect(&self.name).is_ok_and(|info| info.waiters.len() == 1);
+        wait_for("the contender", || (is_queued() || contender.is_finished()).then_some(()));
+        thread::sleep(self.ttl * u32::try_from(self.round % 7).unwrap() / 10);
+        let lost_early = is_tree_gone(&self.dir) || contender.is_finished();
+        if !lost_early {
+            fault(&mut self);
         }
-        let granted = grant.recv_timeout(PATIENCE);
-        let (guard, gone): (Result<Guard, _>, bool) = granted.unwrap_or_else(|_| {
+        let granted = grant_rx.recv_timeout(GRANT_TIMEOUT);
+        let (guard, was_gone): (Result<Guard, _>, bool) = granted.unwrap_or_else(|_| {
             panic!(
                 "the contender was not granted the lock: {:?}, {}",
                 client.inspect(&self.name),
-                self.place.read("holder.err")
+                self.dir.read("holder.err")
             );
         });
-        waiting.join().unwrap();
+        contender.join().unwrap();
         drop(guard.unwrap());
         assert!(
-            gone,
+            was_gone,
             "the contender was granted the lock while the tree was running: {}",
-            self.place.read("holder.err")
+            self.dir.read("holder.err")
         );
-        if !is_void {
-            mend(&mut self);
+        if !lost_early {
+            recover(&mut self);
         }
-        !is_void
+        !lost_early
     }
 
-    fn holder_says_lost(&mut self) {
-        assert_eq!(self.holder.end().code(), Some(70), "{}", self.place.read("holder.err"));
+    fn assert_lost(&mut self) {
+        assert_eq!(self.holder.wait().code(), Some(70), "{}", self.dir.read("holder.err"));
     }
 }
 
-fn is_tree_gone(place: &Place) -> bool {
-    File::open(place.path("tree")).unwrap().try_lock().is_ok()
+fn is_tree_gone(dir: &TestDir) -> bool {
+    File::open(dir.path("tree")).unwrap().try_lock().is_ok()
 }
 
 /// Returns true if a process of the tree can still run its own code. A killed process cannot, but
 /// on a busy machine the kernel may take a while to remove it and release its flock.
-fn runs_any(dir: &Path) -> bool {
+fn any_tree_process_runs(dir: &Path) -> bool {
     let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
-    let here = fs::canonicalize(dir).unwrap();
-    processes.filter(|process| fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == here)).any(
-        |process| {
+    let tree_dir = fs::canonicalize(dir).unwrap();
+    processes
+        .filter(|process| fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == tree_dir))
+        .any(|process| {
             let status = fs::read_to_string(process.join("status")).unwrap_or_default();
             let field = |name: &str| {
                 status
@@ -163,195 +175,211 @@ fn runs_any(dir: &Path) -> bool {
                     .trim()
                     .to_owned()
             };
-            let is_of_tree =
+            let is_in_tree =
                 ["bash", "sh", "sleep", "setsid", "flock"].contains(&field("Name:").as_str());
             let is_killed = u64::from_str_radix(&field("SigPnd:"), 16)
                 .is_ok_and(|pending| pending & (1 << 8) != 0);
-            is_of_tree && !is_killed && !is_exiting(&process)
-        },
-    )
+            is_in_tree && !is_killed && !is_exiting(&process)
+        })
 }
 
 fn is_exiting(process: &Path) -> bool {
-    const EXITING: u64 = 4;
+    const PF_EXITING: u64 = 4;
     let stat = fs::read_to_string(process.join("stat")).unwrap_or_default();
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     after_name
         .split_whitespace()
         .nth(6)
         .and_then(|flags| flags.parse().ok())
-        .is_none_or(|flags: u64| flags & EXITING != 0)
+        .is_none_or(|flags: u64| flags & PF_EXITING != 0)
 }
 
 #[test]
-fn the_server_is_stopped() {
-    side_by_side(|run| {
-        let stop = |scene: &mut Scene| {
-            scene.server.freeze();
+fn tree_dies_first_if_server_is_frozen() {
+    run_rounds(|round| {
+        let stop = |scenario: &mut Scenario| {
+            scenario.server.freeze();
             // Freeze only slightly longer than the lease, so that the grant comes as early as
             // possible.
-            thread::sleep(scene.ttl);
-            scene.server.thaw();
+            thread::sleep(scenario.ttl);
+            scenario.server.thaw();
         };
-        Scene::new(run).play(stop, Scene::holder_says_lost)
+        Scenario::new(round).inject(stop, Scenario::assert_lost)
     });
 }
 
 #[test]
-fn the_server_is_killed_and_starts_again_with_its_data() {
-    side_by_side(|run| {
-        let restart = |scene: &mut Scene| {
-            scene.server.kill();
-            thread::sleep(scene.ttl);
-            scene.server.restart();
+fn tree_dies_first_if_server_restarts_with_its_data() {
+    run_rounds(|round| {
+        let restart = |scenario: &mut Scenario| {
+            scenario.server.kill();
+            thread::sleep(scenario.ttl);
+            scenario.server.restart();
         };
-        Scene::with(run, &["--appendonly", "yes", "--appendfsync", "no"], "")
-            .play(restart, Scene::holder_says_lost)
+        Scenario::with_redis(round, &["--appendonly", "yes", "--appendfsync", "no"], "")
+            .inject(restart, Scenario::assert_lost)
     });
 }
 
 #[test]
-fn the_connection_is_black_holed() {
-    side_by_side(|run| {
-        Scene::new(run).play(|scene| scene.proxy.black_hole(true), Scene::holder_says_lost)
+fn tree_dies_first_if_connection_is_black_holed() {
+    run_rounds(|round| {
+        Scenario::new(round)
+            .inject(|scenario| scenario.proxy.black_hole(true), Scenario::assert_lost)
     });
 }
 
 #[test]
-fn the_connection_is_cut() {
-    side_by_side(|run| {
-        let cut = |scene: &mut Scene| {
-            scene.proxy.reject_connections(true);
-            scene.proxy.reset_connections();
+fn tree_dies_first_if_connection_is_cut() {
+    run_rounds(|round| {
+        let cut = |scenario: &mut Scenario| {
+            scenario.proxy.reject_connections(true);
+            scenario.proxy.reset_connections();
         };
-        Scene::new(run).play(cut, Scene::holder_says_lost)
+        Scenario::new(round).inject(cut, Scenario::assert_lost)
     });
 }
 
 /// Renewals reach the server, but the replies are dropped. The holder must report the loss.
 #[test]
-fn replies_are_lost() {
-    side_by_side(|run| {
-        Scene::new(run).play(|scene| scene.proxy.lose_replies(true), Scene::holder_says_lost)
+fn tree_dies_first_if_replies_are_lost() {
+    run_rounds(|round| {
+        Scenario::new(round)
+            .inject(|scenario| scenario.proxy.lose_replies(true), Scenario::assert_lost)
     });
 }
 
 #[test]
-fn renewals_are_answered_with_errors() {
-    side_by_side(|run| {
-        let forbid =
-            |scene: &mut Scene| drop(scene.server.query("ACL SETUSER holder -evalsha -eval"));
-        Scene::with(run, &[], "holder:secret@").play(forbid, Scene::holder_says_lost)
-    });
-}
-
-#[test]
-fn leasehold_itself_is_stopped() {
-    side_by_side(|run| {
-        let wake = |scene: &mut Scene| {
-            scene.holder.signal("CONT");
-            scene.holder_says_lost();
+fn tree_dies_first_if_renewals_are_rejected() {
+    run_rounds(|round| {
+        let deny_scripts = |scenario: &mut Scenario| {
+            drop(scenario.server.query("ACL SETUSER holder -evalsha -eval"))
         };
-        Scene::new(run).play(|scene| scene.holder.signal("STOP"), wake)
+        Scenario::with_redis(round, &[], "holder:secret@")
+            .inject(deny_scripts, Scenario::assert_lost)
     });
 }
 
 #[test]
-fn leasehold_itself_is_killed() {
-    side_by_side(|run| Scene::new(run).play(|scene| scene.holder.signal("KILL"), |_| ()));
+fn tree_dies_first_if_leasehold_is_stopped() {
+    run_rounds(|round| {
+        let resume = |scenario: &mut Scenario| {
+            scenario.holder.signal("CONT");
+            scenario.assert_lost();
+        };
+        Scenario::new(round).inject(|scenario| scenario.holder.signal("STOP"), resume)
+    });
+}
+
+#[test]
+fn tree_dies_first_if_leasehold_is_killed() {
+    run_rounds(|round| {
+        Scenario::new(round).inject(|scenario| scenario.holder.signal("KILL"), |_| ())
+    });
 }
 
 /// The contender need not wait for the lease to expire: the lock is free once the tree is gone.
 #[test]
-fn the_hold_is_revoked() {
-    side_by_side(|run| {
-        let revoke = |scene: &mut Scene| {
-            let released =
-                scene.place.output(&["release", &scene.name, "--force", "--url", &scene.url]);
+fn tree_dies_first_if_hold_is_revoked() {
+    run_rounds(|round| {
+        let revoke = |scenario: &mut Scenario| {
+            let released = scenario.dir.output(&[
+                "release",
+                &scenario.name,
+                "--force",
+                "--url",
+                &scenario.url,
+            ]);
             assert_eq!(crate::support::code(&released), 0, "{released:?}");
         };
-        Scene::new(run).play(revoke, Scene::holder_says_lost)
+        Scenario::new(round).inject(revoke, Scenario::assert_lost)
     });
 }
 
 #[test]
-fn the_keeper_is_killed() {
-    side_by_side(|run| {
-        Scene::new(run).play(
-            |scene| crate::support::send(scene.holder.only_child(), "KILL"),
-            Scene::holder_says_lost,
+fn tree_dies_first_if_keeper_is_killed() {
+    run_rounds(|round| {
+        Scenario::new(round).inject(
+            |scenario| crate::support::send_signal(scenario.holder.only_child(), "KILL"),
+            Scenario::assert_lost,
         )
     });
 }
 
 /// The holder reaches the second of three servers through the proxy.
-fn on_three_servers(run: u64, break_it: fn(&mut Scene<Vec<Server>>)) -> bool {
-    let place = Place::new();
-    let server: Vec<Server> = (0..3).map(|_| Server::start(&place, &[])).collect();
+fn inject_on_redlock(round: u64, fault: fn(&mut Scenario<Vec<Server>>)) -> bool {
+    let dir = TestDir::new();
+    let server: Vec<Server> = (0..3).map(|_| Server::start(&dir, &[])).collect();
     let hosts: Vec<String> =
         server.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
     let store =
         Store { url: format!("redlock://{}", hosts.join(",")), port: server[1].port(), server };
-    Scene::on(place, store, "", run).play(break_it, Scene::holder_says_lost)
+    Scenario::with_store(dir, store, "", round).inject(fault, Scenario::assert_lost)
 }
 
 #[test]
-fn a_majority_of_three_servers_is_stopped() {
-    side_by_side(|run| {
-        on_three_servers(run, |scene| {
-            scene.server[1..].iter().for_each(|server| server.freeze());
-            thread::sleep(scene.ttl);
-            scene.server[1..].iter().for_each(|server| server.thaw());
+fn tree_dies_first_if_redlock_majority_is_frozen() {
+    run_rounds(|round| {
+        inject_on_redlock(round, |scenario| {
+            scenario.server[1..].iter().for_each(|server| server.freeze());
+            thread::sleep(scenario.ttl);
+            scenario.server[1..].iter().for_each(|server| server.thaw());
         })
     });
 }
 
 /// One server is frozen, and the holder is cut off from another. The contender still reaches two.
 #[test]
-fn one_of_three_servers_is_stopped_and_the_holder_is_cut_off_from_another() {
-    side_by_side(|run| {
-        on_three_servers(run, |scene| {
-            scene.server[2].freeze();
-            scene.proxy.black_hole(true);
+fn tree_dies_first_if_only_holder_loses_redlock_majority() {
+    run_rounds(|round| {
+        inject_on_redlock(round, |scenario| {
+            scenario.server[2].freeze();
+            scenario.proxy.black_hole(true);
         })
     });
 }
 
 /// Cycles through connection faults and a killed holder, on one store that all rounds share.
-fn on_a_store_that_all_share(url: String, port: u16) {
+fn check_on_shared_store(url: String, port: u16) {
     let url: &'static str = url.leak();
-    side_by_side(move |run| {
-        let scene =
-            Scene::on(Place::new(), Store { server: (), url: url.to_owned(), port }, "", run);
-        match run % 3 {
-            0 => scene.play(|scene| scene.proxy.black_hole(true), Scene::holder_says_lost),
-            1 => scene.play(|scene| scene.proxy.lose_replies(true), Scene::holder_says_lost),
-            _ => scene.play(|scene| scene.holder.signal("KILL"), |_| ()),
+    run_rounds(move |round| {
+        let scenario = Scenario::with_store(
+            TestDir::new(),
+            Store { server: (), url: url.to_owned(), port },
+            "",
+            round,
+        );
+        match round % 3 {
+            0 => scenario.inject(|scenario| scenario.proxy.black_hole(true), Scenario::assert_lost),
+            1 => {
+                scenario.inject(|scenario| scenario.proxy.lose_replies(true), Scenario::assert_lost)
+            }
+            _ => scenario.inject(|scenario| scenario.holder.signal("KILL"), |_| ()),
         }
     });
 }
 
 #[test]
-fn a_holder_on_postgres_is_cut_off_or_killed() {
+fn tree_dies_first_if_holder_on_postgres_fails() {
     let server = leasehold_testkit::postgres::PostgresServer::start_with(&["max_connections=500"]);
-    on_a_store_that_all_share(server.url(), server.port());
+    check_on_shared_store(server.url(), server.port());
 }
 
 #[test]
-fn a_holder_on_mysql_is_cut_off_or_killed() {
+fn tree_dies_first_if_holder_on_mysql_fails() {
     let server = leasehold_testkit::mysql::MysqlServer::start_with(&["--max-connections=500"]);
     server.query("CREATE DATABASE app");
-    on_a_store_that_all_share(server.url("app"), server.port());
+    check_on_shared_store(server.url("app"), server.port());
 }
 
 #[test]
-fn a_holder_on_etcd_is_cut_off_or_killed() {
+fn tree_dies_first_if_holder_on_etcd_fails() {
     let server = leasehold_testkit::etcd::EtcdServer::start();
-    on_a_store_that_all_share(server.url(), server.port());
+    check_on_shared_store(server.url(), server.port());
 }
 
 #[test]
-fn a_holder_on_zookeeper_is_cut_off_or_killed() {
+fn tree_dies_first_if_holder_on_zookeeper_fails() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
-    on_a_store_that_all_share(server.url(), server.port());
+    check_on_shared_store(server.url(), server.port());
 }

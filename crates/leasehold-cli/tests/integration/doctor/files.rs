@@ -1,168 +1,173 @@
 //! `leasehold doctor` on SQLite.
 
-use super::{Report, doctor_at, paste};
-use crate::support::{Place, code, until};
+use super::{Report, doctor_at, run_remedy};
+use crate::support::{TestDir, code, wait_for};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Returns false for findings that depend on the temporary directory, not on the lock database.
-fn of_the_place(id: &&str) -> bool {
+fn is_about_database(id: &&str) -> bool {
     !["sqlite.file_system", "sqlite.directory", "sqlite.space"].contains(id)
 }
 
-pub fn examine(place: &Place) -> Report {
-    Report::of(&place.output(&["doctor", "--json"]))
+pub fn run_doctor(dir: &TestDir) -> Report {
+    Report::parse(&dir.output(&["doctor", "--json"]))
 }
 
-fn bad(place: &Place) -> Vec<String> {
-    examine(place).bad().into_iter().filter(of_the_place).map(String::from).collect()
+fn problems(dir: &TestDir) -> Vec<String> {
+    run_doctor(dir).problems().into_iter().filter(is_about_database).map(String::from).collect()
 }
 
 #[test]
-fn a_healthy_file_passes_and_no_file_is_created() {
-    let place = Place::new();
-    let listing = || {
-        let entries = fs::read_dir(place.path("")).unwrap().map(|entry| entry.unwrap().path());
+fn healthy_database_passes_and_no_file_is_created() {
+    let dir = TestDir::new();
+    let list_files = || {
+        let entries = fs::read_dir(dir.path("")).unwrap().map(|entry| entry.unwrap().path());
         entries.collect::<std::collections::BTreeSet<_>>()
     };
-    let (empty, absent) = (listing(), examine(&place));
-    assert_eq!((absent.severity("sqlite.file"), listing()), ("note", empty));
-    assert_eq!((absent.severity("lock.mutex"), absent.severity("lock.semaphore")), ("ok", "ok"));
-    assert_eq!(code(&place.output(&["run", "a", "--", "true"])), 0);
-    let before = listing();
-    let report = examine(&place);
-    assert_eq!(report.bad().into_iter().filter(of_the_place).count(), 0, "{}", report.all);
+    let (empty, report) = (list_files(), run_doctor(&dir));
+    assert_eq!((report.severity("sqlite.file"), list_files()), ("note", empty));
+    assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
+    assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
+    let before = list_files();
+    let report = run_doctor(&dir);
+    assert_eq!(
+        report.problems().into_iter().filter(is_about_database).count(),
+        0,
+        "{}",
+        report.json
+    );
     assert_eq!(report.severity("sqlite.integrity"), "ok");
     assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
-    assert_eq!(listing(), before);
+    assert_eq!(list_files(), before);
     // The checks also pass while the database is in use.
-    let holder = place.start("holder", &["run", "a", "--ttl", "2s", "--", "sleep", "60"]);
-    until("the lock", || (place.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
-    let report = examine(&place);
+    let holder = dir.start("holder", &["run", "a", "--ttl", "2s", "--", "sleep", "60"]);
+    wait_for("the lock", || (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
+    let report = run_doctor(&dir);
     assert_eq!(
         (report.severity("sqlite.transaction"), report.severity("sqlite.integrity")),
         ("ok", "ok"),
         "{}",
-        report.all
+        report.json
     );
-    assert_eq!(place.inspect("a")["holders"].as_array().unwrap().len(), 1);
+    assert_eq!(dir.inspect("a")["holders"].as_array().unwrap().len(), 1);
     drop(holder);
 }
 
 #[test]
-fn a_file_that_others_may_touch_is_told_and_mended() {
-    let place = Place::new();
-    place.output(&["run", "a", "--", "true"]);
-    let file = place.path("locks.db");
+fn unsafe_file_permissions_are_reported_with_remedy() {
+    let dir = TestDir::new();
+    dir.output(&["run", "a", "--", "true"]);
+    let file = dir.path("locks.db");
     for (mode, severity) in [(0o666, "danger"), (0o660, "warning"), (0o644, "warning")] {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
-        let report = examine(&place);
+        let report = run_doctor(&dir);
         assert_eq!(report.severity("sqlite.mode"), severity);
-        paste(report.remedy("sqlite.mode"));
-        assert_eq!(examine(&place).severity("sqlite.mode"), "ok");
+        run_remedy(report.remedy("sqlite.mode"));
+        assert_eq!(run_doctor(&dir).severity("sqlite.mode"), "ok");
     }
-    fs::set_permissions(place.path(""), fs::Permissions::from_mode(0o777)).unwrap();
-    let report = examine(&place);
+    fs::set_permissions(dir.path(""), fs::Permissions::from_mode(0o777)).unwrap();
+    let report = run_doctor(&dir);
     assert_eq!((report.code, report.severity("sqlite.directory")), (2, "danger"));
-    paste(report.remedy("sqlite.directory"));
-    assert_ne!(examine(&place).severity("sqlite.directory"), "danger");
-    fs::hard_link(&file, place.path("other.db")).unwrap();
-    assert_eq!(examine(&place).severity("sqlite.file"), "danger");
+    run_remedy(report.remedy("sqlite.directory"));
+    assert_ne!(run_doctor(&dir).severity("sqlite.directory"), "danger");
+    fs::hard_link(&file, dir.path("other.db")).unwrap();
+    assert_eq!(run_doctor(&dir).severity("sqlite.file"), "danger");
 }
 
 #[test]
-fn a_file_in_memory_is_told() {
+fn unsuitable_file_system_is_reported() {
     let shm = tempfile::TempDir::new_in("/dev/shm").unwrap();
-    let place = Place::new();
+    let dir = TestDir::new();
     let url = format!("sqlite:{}/locks.db", shm.path().display());
-    let report = Report::of(&doctor_at(&place, &url, &["--json"]));
+    let report = Report::parse(&doctor_at(&dir, &url, &["--json"]));
     assert_eq!(report.severity("sqlite.file_system"), "warning");
-    let odd = Report::of(&doctor_at(&place, "sqlite:/proc/locks.db?fs=any", &["--json"]));
-    assert_eq!((odd.code, odd.severity("sqlite.file_system")), (2, "danger"));
-    let link = place.path("link");
-    std::os::unix::fs::symlink(place.path(""), &link).unwrap();
-    let linked = Report::of(&doctor_at(
-        &place,
+    let procfs = Report::parse(&doctor_at(&dir, "sqlite:/proc/locks.db?fs=any", &["--json"]));
+    assert_eq!((procfs.code, procfs.severity("sqlite.file_system")), (2, "danger"));
+    let link = dir.path("link");
+    std::os::unix::fs::symlink(dir.path(""), &link).unwrap();
+    let linked = Report::parse(&doctor_at(
+        &dir,
         &format!("sqlite:{}/sub/locks.db", link.display()),
         &["--json"],
     ));
-    assert_ne!(linked.severity("sqlite.directory"), "danger", "{}", linked.all);
+    assert_ne!(linked.severity("sqlite.directory"), "danger", "{}", linked.json);
 }
 
 #[test]
-fn a_damaged_or_foreign_file_is_told() {
-    let place = Place::new();
-    place.output(&["run", "a", "--", "true"]);
-    let file = place.path("locks.db");
+fn corrupt_or_foreign_file_is_reported() {
+    let dir = TestDir::new();
+    dir.output(&["run", "a", "--", "true"]);
+    let file = dir.path("locks.db");
     let mut bytes = fs::read(&file).unwrap();
-    assert_eq!(bad(&place), [""; 0]);
-    let whole = bytes.clone();
+    assert_eq!(problems(&dir), [""; 0]);
+    let intact = bytes.clone();
     bytes[4096 * 2..4096 * 3].fill(0xa5);
     fs::write(&file, &bytes).unwrap();
-    assert_eq!(bad(&place), ["sqlite.integrity"]);
-    bytes = whole;
+    assert_eq!(problems(&dir), ["sqlite.integrity"]);
+    bytes = intact;
     bytes[68..72].fill(7);
     fs::write(&file, &bytes).unwrap();
-    assert_eq!(bad(&place), ["sqlite.schema"]);
+    assert_eq!(problems(&dir), ["sqlite.schema"]);
     fs::write(
         &file,
         "not a database, but long enough to be taken for one, if only its first bytes were right",
     )
     .unwrap();
-    assert_eq!(bad(&place), ["sqlite.schema"]);
+    assert_eq!(problems(&dir), ["sqlite.schema"]);
     fs::write(&file, "").unwrap();
-    assert_eq!(examine(&place).severity("sqlite.schema"), "note");
+    assert_eq!(run_doctor(&dir).severity("sqlite.schema"), "note");
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
-    assert_eq!(bad(&place), ["sqlite.file"]);
+    assert_eq!(problems(&dir), ["sqlite.file"]);
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn a_file_that_somebody_holds_up_is_told_in_time() {
-    let place = Place::new();
-    let holder = place.start("holder", &["run", "a", "--ttl", "1m", "--", "sleep", "60"]);
-    until("the lock", || (place.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
-    let mut rival = Command::new("sqlite3");
-    rival.arg(place.path("locks.db")).stdin(std::process::Stdio::piped());
-    let mut rival = place.start_command("sqlite3", rival);
-    let mut words = rival.0.stdin.take().unwrap();
-    std::io::Write::write_all(&mut words, b"BEGIN IMMEDIATE;\n.print begun\n").unwrap();
-    until("the transaction", || place.read("sqlite3.out").contains("begun").then_some(()));
-    let begun = Instant::now();
-    let report = examine(&place);
+fn blocking_transaction_is_reported_promptly() {
+    let dir = TestDir::new();
+    let holder = dir.start("holder", &["run", "a", "--ttl", "1m", "--", "sleep", "60"]);
+    wait_for("the lock", || (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
+    let mut sqlite3 = Command::new("sqlite3");
+    sqlite3.arg(dir.path("locks.db")).stdin(std::process::Stdio::piped());
+    let mut sqlite3 = dir.start_command("sqlite3", sqlite3);
+    let mut stdin = sqlite3.0.stdin.take().unwrap();
+    std::io::Write::write_all(&mut stdin, b"BEGIN IMMEDIATE;\n.print begun\n").unwrap();
+    wait_for("the transaction", || dir.read("sqlite3.out").contains("begun").then_some(()));
+    let started = Instant::now();
+    let report = run_doctor(&dir);
     assert_eq!(
         (report.code, report.severity("sqlite.transaction")),
         (2, "danger"),
         "{}",
-        report.all
+        report.json
     );
-    assert!(begun.elapsed() < Duration::from_secs(10));
-    drop(words);
-    rival.end();
-    assert_eq!(examine(&place).severity("sqlite.transaction"), "ok");
+    assert!(started.elapsed() < Duration::from_secs(10));
+    drop(stdin);
+    sqlite3.wait();
+    assert_eq!(run_doctor(&dir).severity("sqlite.transaction"), "ok");
     drop(holder);
 }
 
 #[test]
-fn a_directory_that_is_missing_and_a_link_that_leads_nowhere_are_told() {
-    let place = Place::new();
-    let examine = |name: &str| {
-        let url = format!("sqlite:{}", place.path(name).display());
-        Report::of(&doctor_at(&place, &url, &["--json"]))
+fn missing_directory_and_dangling_symlink_are_reported() {
+    let dir = TestDir::new();
+    let doctor_on = |name: &str| {
+        let url = format!("sqlite:{}", dir.path(name).display());
+        Report::parse(&doctor_at(&dir, &url, &["--json"]))
     };
-    let report = examine("mistyped dir/locks.db");
-    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.all);
-    assert!(!place.path("mistyped dir").exists(), "doctor must not create the directory");
-    paste(report.remedy("sqlite.file"));
-    assert_eq!(examine("mistyped dir/locks.db").severity("lock.mutex"), "ok");
-    fs::create_dir(place.path("blocked.db-wal")).unwrap();
-    assert_eq!(examine("blocked.db").severity("sqlite.file"), "danger");
-    std::os::unix::fs::symlink("/nowhere/locks.db", place.path("link.db")).unwrap();
-    let report = examine("link.db");
-    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.all);
-    paste(report.remedy("sqlite.file"));
-    assert_eq!(examine("link.db").severity("sqlite.file"), "note");
+    let report = doctor_on("mistyped dir/locks.db");
+    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.json);
+    assert!(!dir.path("mistyped dir").exists(), "doctor must not create the directory");
+    run_remedy(report.remedy("sqlite.file"));
+    assert_eq!(doctor_on("mistyped dir/locks.db").severity("lock.mutex"), "ok");
+    fs::create_dir(dir.path("blocked.db-wal")).unwrap();
+    assert_eq!(doctor_on("blocked.db").severity("sqlite.file"), "danger");
+    std::os::unix::fs::symlink("/nowhere/locks.db", dir.path("link.db")).unwrap();
+    let report = doctor_on("link.db");
+    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.json);
+    run_remedy(report.remedy("sqlite.file"));
+    assert_eq!(doctor_on("link.db").severity("sqlite.file"), "note");
 }

@@ -1,7 +1,7 @@
 //! The three ways to reach an agent, and the messages of protocol 1.
 
-use crate::released_bebb3f0::{CLAIM, closed_port, has, words};
-use crate::support::{LONG, Place, Running, until};
+use crate::released_bebb3f0::{CLAIM_KEYS, assert_keys, closed_port, split_args};
+use crate::support::{Process, STEP_TIMEOUT, TestDir, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
@@ -21,22 +21,22 @@ struct Session {
 
 impl Session {
     fn new(socket: UnixStream) -> Session {
-        socket.set_read_timeout(Some(LONG)).unwrap();
+        socket.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
         Session { socket: BufReader::new(socket), unread: Vec::new(), last_id: 0 }
     }
 
     /// Starts an agent on its standard input and output.
-    fn start(place: &Place) -> (Session, Running) {
+    fn start(place: &TestDir) -> (Session, Process) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut command = place.leasehold(&["agent"]);
         command.stdin(OwnedFd::from(theirs.try_clone().unwrap())).stdout(OwnedFd::from(theirs));
-        (Session::new(ours), Running(command.spawn().unwrap()))
+        (Session::new(ours), Process(command.spawn().unwrap()))
     }
 
     /// Sends `hello` with these additional fields.
     fn hello(&mut self, mut request: Value) {
         request["version"] = json!(1);
-        let answer = self.ask("hello", request);
+        let answer = self.request("hello", request);
         assert!(answer["version"] == 1 && answer["agent"].is_string(), "{answer}");
     }
 
@@ -52,7 +52,7 @@ impl Session {
         self.socket.get_mut().write_all(format!("{line}\n").as_bytes()).unwrap();
     }
 
-    fn ask(&mut self, verb: &str, request: Value) -> Value {
+    fn request(&mut self, verb: &str, request: Value) -> Value {
         let id = self.send(verb, request);
         self.receive(|message| message["id"] == id)
     }
@@ -70,14 +70,14 @@ impl Session {
     }
 
     /// Returns the `for_ms` of a request about a hold.
-    fn left(&mut self, verb: &str, grant: &Value) -> u64 {
-        self.ask(verb, json!({"hold": grant["id"]}))["for_ms"].as_u64().unwrap()
+    fn remaining_ms(&mut self, verb: &str, grant: &Value) -> u64 {
+        self.request(verb, json!({"hold": grant["id"]}))["for_ms"].as_u64().unwrap()
     }
 }
 
 #[test]
-fn a_lock_with_all_its_options() {
-    let place = Place::new();
+fn acquire_accepts_all_options() {
+    let place = TestDir::new();
     let hello = json!({
         "url": place.url(), "no_fallback": true, "label": "mine", "program": "shop",
         "pid": std::process::id(), "of_a_later_client": 1
@@ -90,78 +90,82 @@ fn a_lock_with_all_its_options() {
         "fsync": false
     });
 
-    let grant = session.ask("acquire", request);
+    let grant = session.request("acquire", request);
 
     assert!(grant["for_ms"].as_u64().unwrap() > HOUR_MS / 2, "{grant}");
-    let seen = session.ask("inspect", json!({"name": "a"}));
+    let seen = session.request("inspect", json!({"name": "a"}));
     let holder = &seen["lock"]["holders"][0];
-    has(holder, CLAIM);
+    assert_keys(holder, CLAIM_KEYS);
     assert_eq!(grant["token"].as_str().unwrap(), holder["token"].to_string());
     assert_eq!(grant["claim"], holder["claim"]);
     assert!(holder["label"] == "mine" && holder["program"] == "shop", "{holder}");
     assert_eq!(holder["pid"], std::process::id());
-    has(&session.ask("list", json!({}))["locks"][0], "name holders waiters permits");
-    assert_eq!(session.ask("acquire", json!({"name": "a", "wait_ms": 0}))["busy"], true);
+    assert_keys(&session.request("list", json!({}))["locks"][0], "name holders waiters permits");
+    assert_eq!(session.request("acquire", json!({"name": "a", "wait_ms": 0}))["busy"], true);
     let waiter = session.send("acquire", json!({"name": "a"}));
     session.send("release", json!({"hold": waiter}));
     assert_eq!(session.receive(|message| message["id"] == waiter)["busy"], true);
 
-    let shorter = session.ask("check", json!({"hold": grant["id"], "max_hold_ms": HOUR_MS / 4}));
+    let shorter =
+        session.request("check", json!({"hold": grant["id"], "max_hold_ms": HOUR_MS / 4}));
     assert!((1..=HOUR_MS / 4).contains(&shorter["for_ms"].as_u64().unwrap()), "{shorter}");
-    assert!(session.left("release", &grant) > 0);
-    assert_eq!(session.left("check", &grant), 0);
-    until("min_hold", || (place.inspect("a")["holders"][0]["state"] == "cooldown").then_some(()));
+    assert!(session.remaining_ms("release", &grant) > 0);
+    assert_eq!(session.remaining_ms("check", &grant), 0);
+    wait_for("min_hold", || {
+        (place.inspect("a")["holders"][0]["state"] == "cooldown").then_some(())
+    });
 }
 
 #[test]
-fn permits_readers_and_several_names() {
-    let place = Place::new();
+fn permits_readers_and_lock_sets_work() {
+    let place = TestDir::new();
     let (mut session, _agent) = Session::start(&place);
     session.hello(json!({"url": "memory:"}));
 
-    let writer = session.ask("acquire", json!({"name": "a", "shared": false, "ttl_ms": HOUR_MS}));
+    let writer =
+        session.request("acquire", json!({"name": "a", "shared": false, "ttl_ms": HOUR_MS}));
     let reader = json!({"name": "a", "shared": true, "wait_ms": 0});
-    assert_eq!(session.ask("acquire", reader.clone())["busy"], true);
-    assert!(session.left("downgrade", &writer) > 0);
-    has(&session.ask("acquire", reader), "token claim for_ms");
+    assert_eq!(session.request("acquire", reader.clone())["busy"], true);
+    assert!(session.remaining_ms("downgrade", &writer) > 0);
+    assert_keys(&session.request("acquire", reader), "token claim for_ms");
 
-    assert!(session.ask("resize", json!({"name": "b", "permits": 4}))["before"].is_null());
-    has(&session.ask("acquire", json!({"name": "b", "permits": [2, 3]})), "token");
-    assert_eq!(session.ask("resize", json!({"name": "b", "permits": 4}))["before"], 3);
-    let capacities = until("the number in use", || {
+    assert!(session.request("resize", json!({"name": "b", "permits": 4}))["before"].is_null());
+    assert_keys(&session.request("acquire", json!({"name": "b", "permits": [2, 3]})), "token");
+    assert_eq!(session.request("resize", json!({"name": "b", "permits": 4}))["before"], 3);
+    let capacities = wait_for("the number in use", || {
         let other = json!({"name": "b", "permits": [1, 5], "wait_ms": 0});
-        session.ask("acquire", other).get("capacities").cloned()
+        session.request("acquire", other).get("capacities").cloned()
     });
     assert_eq!(capacities, json!([{"name": "b", "in_use": 4, "wanted": 5}]));
 
-    let both = session.ask("acquire", json!({"names": ["d", "c"]}));
+    let both = session.request("acquire", json!({"names": ["d", "c"]}));
     assert!(both["tokens"]["c"].is_string() && both["token"].is_string(), "{both}");
     assert_eq!(both["tokens"]["d"], both["token"]);
 }
 
 #[test]
-fn events_and_errors() {
-    let place = Place::new();
+fn events_and_errors_keep_their_format() {
+    let place = TestDir::new();
     let (mut session, _agent) = Session::start(&place);
     session.hello(json!({"url": "memory:"}));
-    let watch = session.ask("watch", json!({"name": "a"}));
+    let watch = session.request("watch", json!({"name": "a"}));
     assert_eq!(watch["lock"]["holders"], json!([]));
 
-    let grant = session.ask("acquire", json!({"name": "a"}));
+    let grant = session.request("acquire", json!({"name": "a"}));
 
     let change = session.receive(|message| message["watch"] == watch["id"]);
     assert_eq!(change["lock"]["holders"][0]["claim"], grant["claim"]);
-    has(&session.ask("release", json!({"hold": watch["id"]})), "for_ms");
-    assert_eq!(session.ask("revoke", json!({"name": "a"}))["revoked"], 1);
+    assert_keys(&session.request("release", json!({"hold": watch["id"]})), "for_ms");
+    assert_eq!(session.request("revoke", json!({"name": "a"}))["revoked"], 1);
     assert!(session.receive(|message| message["lost"] == grant["id"])["why"].is_string());
-    assert_eq!(session.left("release", &grant), 0);
+    assert_eq!(session.remaining_ms("release", &grant), 0);
 
     for (request, kind) in [
         (json!({"name": ""}), "config"),
         (json!({"name": "b", "of_a_later_client": 1}), "config"),
         (json!({"name": "b", "replicas": 1}), "unsupported"),
     ] {
-        let answer = session.ask("acquire", request);
+        let answer = session.request("acquire", request);
         assert!(answer["error"] == kind && answer["message"].is_string(), "{answer}");
     }
     session.write("no JSON");
@@ -170,52 +174,53 @@ fn events_and_errors() {
 }
 
 #[test]
-fn a_store_that_is_down() {
-    let place = Place::new();
+fn unreachable_store_fails_hello_unless_fallback_is_set() {
+    let place = TestDir::new();
     let (address, _socket) = closed_port();
     let url = format!("redis://{address}");
     let (mut plain, _agent) = Session::start(&place);
     let (mut alone, _other) = Session::start(&place);
 
-    assert_eq!(plain.ask("hello", json!({"version": 1, "url": url}))["error"], "unavailable");
+    assert_eq!(plain.request("hello", json!({"version": 1, "url": url}))["error"], "unavailable");
     alone.hello(json!({"url": url, "fallback": "local-unsafe"}));
-    has(&alone.ask("acquire", json!({"name": "a"})), "token");
+    assert_keys(&alone.request("acquire", json!({"name": "a"})), "token");
 }
 
 #[test]
-fn an_agent_ends_with_its_client_and_releases_its_locks() {
-    let place = Place::new();
+fn agent_exits_with_its_client_and_releases_locks() {
+    let place = TestDir::new();
     let (mut session, mut agent) = Session::start(&place);
     session.hello(json!({}));
-    has(&session.ask("acquire", json!({"name": "a", "ttl_ms": HOUR_MS})), "token");
+    assert_keys(&session.request("acquire", json!({"name": "a", "ttl_ms": HOUR_MS})), "token");
     assert_eq!(place.inspect("a")["holders"][0]["state"], "live");
 
     drop(session);
 
-    assert_eq!(agent.end().code(), Some(0));
+    assert_eq!(agent.wait().code(), Some(0));
     assert_eq!(place.inspect("a")["holders"], json!([]));
 }
 
 #[test]
-fn an_agent_at_a_path() {
-    let place = Place::new();
+fn agent_listens_on_socket_path() {
+    let place = TestDir::new();
     let path = place.path("agent.sock");
-    let mut agent = place.start("agent", &words("agent --socket agent.sock --mode 660 --quiet"));
+    let mut agent =
+        place.start("agent", &split_args("agent --socket agent.sock --mode 660 --quiet"));
 
-    let socket = until("the agent", || UnixStream::connect(&path).ok());
+    let socket = wait_for("the agent", || UnixStream::connect(&path).ok());
     let mut session = Session::new(socket);
     session.hello(json!({}));
 
-    assert_eq!(session.ask("list", json!({}))["locks"], json!([]));
+    assert_eq!(session.request("list", json!({}))["locks"], json!([]));
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o660);
     drop(session);
     agent.signal("TERM");
-    assert_eq!(agent.end().code(), Some(0));
+    assert_eq!(agent.wait().code(), Some(0));
 }
 
 #[test]
-fn an_agent_in_the_background() {
-    let place = Place::new();
+fn detached_agent_serves_inherited_socket() {
+    let place = TestDir::new();
     let path = place.path("agent.sock");
     let listener = OwnedFd::from(UnixListener::bind(&path).unwrap());
     let socket = UnixStream::connect(&path).unwrap();
@@ -226,7 +231,7 @@ fn an_agent_in_the_background() {
 
     let mut session = Session::new(socket);
     session.hello(json!({"url": "memory:"}));
-    has(&session.ask("acquire", json!({"name": "a"})), "token");
+    assert_keys(&session.request("acquire", json!({"name": "a"})), "token");
     drop(session);
-    until("the end of the agent", || UnixStream::connect(&path).err());
+    wait_for("the end of the agent", || UnixStream::connect(&path).err());
 }

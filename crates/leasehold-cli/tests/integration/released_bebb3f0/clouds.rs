@@ -1,7 +1,7 @@
 //! The URLs and environment variables for object storage and Kubernetes.
 
 use crate::released_bebb3f0::closed_port;
-use crate::support::{Place, code};
+use crate::support::{TestDir, code};
 
 /// Valid URLs. Their server is down, and all credentials come from the test.
 const URLS: [&str; 9] = [
@@ -34,8 +34,8 @@ clusters: [{name: own, cluster: {server: 'SERVER'}}]
 ";
 
 #[test]
-fn buckets_and_kubernetes() {
-    let place = Place::new();
+fn object_storage_and_kubernetes_urls_are_accepted() {
+    let place = TestDir::new();
     let (address, _socket) = closed_port();
     let server = format!("http://{address}");
     std::fs::write(place.path("credentials"), CREDENTIALS).unwrap();

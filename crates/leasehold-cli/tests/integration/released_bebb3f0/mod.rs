@@ -15,19 +15,19 @@ use std::net::SocketAddr;
 use std::process::Output;
 use tokio::net::TcpSocket;
 
-fn printed(output: &Output) -> Value {
+fn stdout_json(output: &Output) -> Value {
     assert_eq!(code(output), 0, "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
 /// Checks that an object has each of these space-separated keys.
-fn has(value: &Value, keys: &str) {
+fn assert_keys(value: &Value, keys: &str) {
     for key in keys.split(' ') {
         assert!(value.get(key).is_some(), "{key} is missing in {value}");
     }
 }
 
-fn words(line: &str) -> Vec<&str> {
+fn split_args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
@@ -39,5 +39,5 @@ fn closed_port() -> (SocketAddr, TcpSocket) {
 }
 
 /// The keys of a holder or a waiter.
-const CLAIM: &str =
+const CLAIM_KEYS: &str =
     "claim foreign token since_ms lease_left_ms state host pid program label permits";

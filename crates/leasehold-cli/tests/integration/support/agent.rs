@@ -1,6 +1,6 @@
 //! An agent, and a client's connection to it in the current protocol.
 
-use super::{LONG, Place, Running, until};
+use super::{Process, STEP_TIMEOUT, TestDir, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::ops::{Deref, DerefMut};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// An agent that listens on a socket. Dereferences to its first connection.
 pub struct Agent {
-    pub process: Running,
+    pub process: Process,
     socket: PathBuf,
     first: Connection,
 }
@@ -24,12 +24,12 @@ pub struct Connection {
 }
 
 impl Agent {
-    pub fn start(place: &Place, url: &str) -> Agent {
+    pub fn start(dir: &TestDir, url: &str) -> Agent {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("agent{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        let process = place.start(&name, &["agent", "--socket", &name, "--url", url]);
-        let socket = place.path(&name);
-        let stream = until("the agent", || UnixStream::connect(&socket).ok());
+        let process = dir.start(&name, &["agent", "--socket", &name, "--url", url]);
+        let socket = dir.path(&name);
+        let stream = wait_for("the agent", || UnixStream::connect(&socket).ok());
         Agent { process, socket, first: Connection::open(stream, json!({})) }
     }
 
@@ -55,12 +55,13 @@ impl DerefMut for Agent {
 
 impl Connection {
     fn open(stream: UnixStream, mut hello: Value) -> Connection {
-        stream.set_read_timeout(Some(LONG)).unwrap();
+        stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
         let stream = BufReader::new(stream);
-        let mut opened = Connection { hello: Value::Null, stream, unread: Vec::new(), last_id: 0 };
+        let mut connection =
+            Connection { hello: Value::Null, stream, unread: Vec::new(), last_id: 0 };
         hello["version"] = json!(2);
-        opened.hello = opened.ask("hello", hello);
-        opened
+        connection.hello = connection.request("hello", hello);
+        connection
     }
 
     pub fn send(&mut self, verb: &str, mut request: Value) -> u64 {
@@ -70,7 +71,7 @@ impl Connection {
         self.last_id
     }
 
-    pub fn answer(&mut self, id: u64) -> Value {
+    pub fn response(&mut self, id: u64) -> Value {
         loop {
             if let Some(index) = self.unread.iter().position(|message| message["id"] == id) {
                 return self.unread.remove(index);
@@ -81,44 +82,44 @@ impl Connection {
         }
     }
 
-    pub fn ask(&mut self, verb: &str, request: Value) -> Value {
+    pub fn request(&mut self, verb: &str, request: Value) -> Value {
         let id = self.send(verb, request);
-        self.answer(id)
+        self.response(id)
     }
 
     /// Returns the grant.
     pub fn acquire(&mut self, request: Value) -> Value {
-        let grant = self.ask("acquire", request);
+        let grant = self.request("acquire", request);
         assert!(grant["token"].is_string(), "{grant}");
         grant
     }
 
     /// Returns whether the hold was still held.
     pub fn release(&mut self, grant: &Value) -> bool {
-        self.ask("release", json!({"hold": grant["id"]}))["for_ms"] != 0
+        self.request("release", json!({"hold": grant["id"]}))["for_ms"] != 0
     }
 
     /// Returns the ticket.
     pub fn detach(&mut self, grant: &Value, ttl_ms: u64) -> String {
-        let answer = self.ask("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
-        answer["ticket"].as_str().unwrap_or_else(|| panic!("{answer}")).to_owned()
+        let response = self.request("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
+        response["ticket"].as_str().unwrap_or_else(|| panic!("{response}")).to_owned()
     }
 
     pub fn resume(&mut self, ticket: &str) -> Value {
-        self.ask("resume", json!({"ticket": ticket}))
+        self.request("resume", json!({"ticket": ticket}))
     }
 
     /// Frees claims of the agent that sent this `hello` response.
     pub fn free(&mut self, hello: &Value, claims: Value, min_hold_ms: u64) -> bool {
         let mut request = json!({"instance": hello["instance"], "min_hold_ms": min_hold_ms});
         request["claims"] = claims;
-        let answer = self.ask("free", request);
-        answer["freed"].as_bool().unwrap_or_else(|| panic!("{answer}"))
+        let response = self.request("free", request);
+        response["freed"].as_bool().unwrap_or_else(|| panic!("{response}"))
     }
 
     pub fn holders(&mut self, name: &str) -> Vec<Value> {
-        let answer = self.ask("inspect", json!({"name": name}));
-        answer["lock"]["holders"].as_array().unwrap_or_else(|| panic!("{answer}")).clone()
+        let response = self.request("inspect", json!({"name": name}));
+        response["lock"]["holders"].as_array().unwrap_or_else(|| panic!("{response}")).clone()
     }
 
     pub fn is_free(&mut self, name: &str) -> bool {

@@ -1,6 +1,6 @@
 //! A headless Chromium, driven through the DevTools protocol over a pipe.
 
-use super::{LONG, Place, Running};
+use super::{Process, STEP_TIMEOUT, TestDir};
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -10,14 +10,14 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const PROGRAMS: &str = "command -v chromium || command -v google-chrome";
+const FIND_BROWSER: &str = "command -v chromium || command -v google-chrome";
 
 /// A browser with one page.
 pub struct Browser {
-    process: Running,
-    orders: File,
+    process: Process,
+    requests: File,
     messages: Receiver<Value>,
-    last: u64,
+    last_id: u64,
     session: Value,
     /// Script errors, and resources that the content security policy blocked.
     pub errors: Vec<String>,
@@ -25,15 +25,15 @@ pub struct Browser {
 
 impl Browser {
     /// Starts the browser with a viewport of this size, and its files in `dir`.
-    pub fn start(place: &Place, (width, height): (u32, u32)) -> Browser {
-        let [to, from] = ["browser.to", "browser.from"].map(|name| {
-            let path = place.path(name);
+    pub fn start(dir: &TestDir, (width, height): (u32, u32)) -> Browser {
+        let [to_browser, from_browser] = ["browser.to", "browser.from"].map(|name| {
+            let path = dir.path(name);
             assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
             // Opening a FIFO for both reading and writing does not block.
             OpenOptions::new().read(true).write(true).open(path).unwrap()
         });
         let mut command = Command::new("sh");
-        let script = format!(r#"exec "$({PROGRAMS})" "$@" 3<browser.to 4>browser.from"#);
+        let script = format!(r#"exec "$({FIND_BROWSER})" "$@" 3<browser.to 4>browser.from"#);
         command.args([
             "-c",
             &script,
@@ -44,12 +44,12 @@ impl Browser {
             "--hide-scrollbars",
         ]);
         command.args(["--disable-dev-shm-usage", "--remote-debugging-pipe", "--no-first-run"]);
-        command.arg(format!("--user-data-dir={}", place.path("browser").display()));
-        command.current_dir(place.path("")).env("HOME", place.path(""));
-        let process = place.start_command("browser", command);
+        command.arg(format!("--user-data-dir={}", dir.path("browser").display()));
+        command.current_dir(dir.path("")).env("HOME", dir.path(""));
+        let process = dir.start_command("browser", command);
         let (sender, messages) = channel();
         thread::spawn(move || {
-            for message in BufReader::new(from).split(0) {
+            for message in BufReader::new(from_browser).split(0) {
                 let message = serde_json::from_slice(&message.unwrap()).unwrap();
                 if sender.send(message).is_err() {
                     return;
@@ -57,7 +57,8 @@ impl Browser {
             }
         });
         let (session, errors) = (Value::Null, Vec::new());
-        let mut browser = Browser { process, orders: to, messages, last: 0, session, errors };
+        let mut browser =
+            Browser { process, requests: to_browser, messages, last_id: 0, session, errors };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"}));
         let target = json!({"targetId": page["targetId"], "flatten": true});
         browser.session = browser.call("Target.attachToTarget", target)["sessionId"].clone();
@@ -77,10 +78,11 @@ impl Browser {
 
     /// Returns the value of an expression in the page.
     pub fn evaluate(&mut self, expression: &str) -> Value {
-        let order = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let answer = self.call("Runtime.evaluate", order);
-        assert_eq!(answer["exceptionDetails"], Value::Null, "{expression}");
-        answer["result"]["value"].clone()
+        let request =
+            json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let response = self.call("Runtime.evaluate", request);
+        assert_eq!(response["exceptionDetails"], Value::Null, "{expression}");
+        response["result"]["value"].clone()
     }
 
     /// Waits until the page shows all these texts.
@@ -91,28 +93,31 @@ impl Browser {
     /// Waits until an element matching `selector` shows all these texts, with whitespace collapsed.
     pub fn expect_in(&mut self, selector: &str, texts: &[&str]) {
         let elements = format!("[...document.querySelectorAll({})]", json!(selector));
-        let read = format!("{elements}.map((it) => it.innerText.replace(/\\s+/g, ' '))");
-        let begun = Instant::now();
+        let read_texts = format!("{elements}.map((it) => it.innerText.replace(/\\s+/g, ' '))");
+        let started = Instant::now();
         loop {
-            let shown: Vec<String> = serde_json::from_value(self.evaluate(&read)).unwrap();
+            let shown: Vec<String> = serde_json::from_value(self.evaluate(&read_texts)).unwrap();
             if shown.iter().any(|shown| texts.iter().all(|text| shown.contains(text))) {
                 return;
             }
-            assert!(begun.elapsed() < LONG, "{texts:?} are not in {selector}:\n{shown:#?}");
+            assert!(
+                started.elapsed() < STEP_TIMEOUT,
+                "{texts:?} are not in {selector}:\n{shown:#?}"
+            );
             thread::sleep(Duration::from_millis(50));
         }
     }
 
     /// Saves a full-page screenshot in this color scheme, if `LEASEHOLD_PICTURES` names a folder.
-    pub fn picture(&mut self, name: &str, scheme: &str) {
+    pub fn screenshot(&mut self, name: &str, scheme: &str) {
         let Some(folder) = std::env::var_os("LEASEHOLD_PICTURES") else { return };
         let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
         self.call("Emulation.setEmulatedMedia", json!({"features": features}));
         let size =
             "({x: 0, y: 0, width: innerWidth, height: document.body.offsetHeight, scale: 1})";
-        let order = json!({"clip": self.evaluate(size), "captureBeyondViewport": true});
-        let picture = self.call("Page.captureScreenshot", order);
-        let text = picture["data"].as_str().unwrap();
+        let request = json!({"clip": self.evaluate(size), "captureBeyondViewport": true});
+        let capture = self.call("Page.captureScreenshot", request);
+        let text = capture["data"].as_str().unwrap();
         let mut decode = Command::new("base64");
         let file = File::create(Path::new(&folder).join(format!("{name}.png"))).unwrap();
         decode.arg("--decode").stdin(Stdio::piped()).stdout(file);
@@ -123,23 +128,24 @@ impl Browser {
 
     /// Calls a DevTools method, and returns its result.
     pub fn call(&mut self, method: &str, parameters: Value) -> Value {
-        self.last += 1;
-        let mut order = json!({"id": self.last, "method": method, "params": parameters});
+        self.last_id += 1;
+        let mut request = json!({"id": self.last_id, "method": method, "params": parameters});
         if self.session != Value::Null {
-            order["sessionId"] = self.session.clone();
+            request["sessionId"] = self.session.clone();
         }
-        self.orders.write_all(format!("{order}\0").as_bytes()).unwrap();
+        self.requests.write_all(format!("{request}\0").as_bytes()).unwrap();
         loop {
-            let message = self.messages.recv_timeout(LONG).unwrap_or_else(|_| panic!("{method}"));
-            if message["id"] == self.last {
+            let message =
+                self.messages.recv_timeout(STEP_TIMEOUT).unwrap_or_else(|_| panic!("{method}"));
+            if message["id"] == self.last_id {
                 assert_eq!(message["error"], Value::Null, "{method}");
                 return message["result"].clone();
             }
-            self.note(&message);
+            self.record_error(&message);
         }
     }
 
-    fn note(&mut self, event: &Value) {
+    fn record_error(&mut self, event: &Value) {
         let details = &event["params"];
         let is_error = event["method"] == "Runtime.exceptionThrown"
             || event["method"] == "Log.entryAdded" && details["entry"]["level"] == "error";
@@ -153,9 +159,9 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         // The browser's child processes exit only if it shuts down cleanly.
-        let _ = self.orders.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
+        let _ = self.requests.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
         if !thread::panicking() {
-            self.process.end();
+            self.process.wait();
         }
     }
 }

@@ -12,20 +12,20 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Longer than any step takes on a busy machine.
-pub const LONG: Duration = Duration::from_secs(30);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A temporary working directory, with an SQLite store in it.
-pub struct Place {
-    dir: TempDir,
+pub struct TestDir {
+    root: TempDir,
 }
 
-impl Place {
-    pub fn new() -> Place {
-        Place { dir: TempDir::new().unwrap() }
+impl TestDir {
+    pub fn new() -> TestDir {
+        TestDir { root: TempDir::new().unwrap() }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.root.path().join(name)
     }
 
     /// Returns the file's text, or an empty string if it does not exist.
@@ -39,26 +39,27 @@ impl Place {
 
     /// Returns a `leasehold` command that uses this directory and its store, and joins no outer
     /// run.
-    pub fn leasehold(&self, words: &[&str]) -> Command {
+    pub fn leasehold(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
-        command.args(words).current_dir(self.dir.path()).stdin(Stdio::null());
+        command.args(args).current_dir(self.root.path()).stdin(Stdio::null());
         command.env("LEASEHOLD_URL", self.url()).env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
         command.env_remove("LEASEHOLD_HELD");
         command
     }
 
-    pub fn output(&self, words: &[&str]) -> Output {
-        self.leasehold(words).output().unwrap()
+    pub fn output(&self, args: &[&str]) -> Output {
+        self.leasehold(args).output().unwrap()
     }
 
     /// Starts the command with its output in the files `NAME.out` and `NAME.err`.
-    pub fn start(&self, name: &str, words: &[&str]) -> Running {
-        self.start_command(name, self.leasehold(words))
+    pub fn start(&self, name: &str, args: &[&str]) -> Process {
+        self.start_command(name, self.leasehold(args))
     }
 
-    pub fn start_command(&self, name: &str, mut command: Command) -> Running {
-        let file = |end: &str| fs::File::create(self.path(&format!("{name}.{end}"))).unwrap();
-        Running(command.stdout(file("out")).stderr(file("err")).spawn().unwrap())
+    pub fn start_command(&self, name: &str, mut command: Command) -> Process {
+        let file =
+            |extension: &str| fs::File::create(self.path(&format!("{name}.{extension}"))).unwrap();
+        Process(command.stdout(file("out")).stderr(file("err")).spawn().unwrap())
     }
 
     /// Returns the output of `inspect --json`.
@@ -69,32 +70,32 @@ impl Place {
 }
 
 /// A child process that is killed on drop.
-pub struct Running(pub Child);
+pub struct Process(pub Child);
 
-impl Running {
+impl Process {
     pub fn pid(&self) -> i32 {
         i32::try_from(self.0.id()).unwrap()
     }
 
     pub fn signal(&self, signal: &str) {
-        send(self.pid(), signal);
+        send_signal(self.pid(), signal);
     }
 
-    pub fn has_ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         self.0.try_wait().unwrap().is_some()
     }
 
-    pub fn end(&mut self) -> ExitStatus {
-        until("the process to exit", || self.0.try_wait().unwrap())
+    pub fn wait(&mut self) -> ExitStatus {
+        wait_for("the process to exit", || self.0.try_wait().unwrap())
     }
 
     /// Waits until this process has a child, and returns the child's pid.
     pub fn only_child(&self) -> i32 {
-        until("a child", || children(self.pid()).first().copied())
+        wait_for("a child", || children(self.pid()).first().copied())
     }
 }
 
-impl Drop for Running {
+impl Drop for Process {
     fn drop(&mut self) {
         if let Ok(None) = self.0.try_wait() {
             let _ = self.0.kill();
@@ -103,9 +104,10 @@ impl Drop for Running {
     }
 }
 
-pub fn send(pid: i32, signal: &str) {
-    let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status().unwrap();
-    assert!(sent.success(), "kill -{signal} {pid}");
+pub fn send_signal(pid: i32, signal: &str) {
+    let status =
+        Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status().unwrap();
+    assert!(status.success(), "kill -{signal} {pid}");
 }
 
 pub fn children(pid: i32) -> Vec<i32> {
@@ -120,19 +122,19 @@ pub fn children(pid: i32) -> Vec<i32> {
 }
 
 /// Calls `poll` until it returns a value. Panics after [`STEP_TIMEOUT`].
-pub fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+pub fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(begun.elapsed() < LONG, "timed out waiting for {what}");
+        assert!(started.elapsed() < STEP_TIMEOUT, "timed out waiting for {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-pub fn until_exists(path: &Path) {
-    until(&path.display().to_string(), || path.exists().then_some(()));
+pub fn wait_for_file(path: &Path) {
+    wait_for(&path.display().to_string(), || path.exists().then_some(()));
 }
 
 pub fn code(output: &Output) -> i32 {

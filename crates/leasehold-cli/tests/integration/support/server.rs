@@ -1,6 +1,6 @@
 //! A `redis-server` for one test, queried with inline commands.
 
-use super::Place;
+use super::TestDir;
 use leasehold_testkit::redis::RedisServer;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -27,14 +27,14 @@ impl DerefMut for Server {
 }
 
 impl Server {
-    pub fn start(place: &Place, options: &[&str]) -> Server {
-        Server(RedisServer::start_in(&place.path(""), options))
+    pub fn start(dir: &TestDir, options: &[&str]) -> Server {
+        Server(RedisServer::start_in(&dir.path(""), options))
     }
 
     /// Returns the URL of a proxy that drops all requests after one of them has set a lock.
-    pub fn url_that_falls_silent(&self) -> String {
+    pub fn url_stalling_after_grant(&self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (own, port) = (listener.local_addr().unwrap(), self.port());
+        let (address, port) = (listener.local_addr().unwrap(), self.port());
         let has_lock = Arc::new(AtomicBool::new(false));
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -42,35 +42,35 @@ impl Server {
                 let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
                 thread::spawn(move || io::copy(&mut from, &mut to));
                 let has_lock = Arc::clone(&has_lock);
-                thread::spawn(move || pass_on(client, server, &has_lock));
+                thread::spawn(move || forward_until_lock(client, server, &has_lock));
             }
         });
-        format!("redis://{own}")
+        format!("redis://{address}")
     }
 
     /// Returns the raw reply to an inline command.
-    pub fn query(&self, words: &str) -> String {
-        self.ask(words)
+    pub fn query(&self, command: &str) -> String {
+        self.execute(command)
     }
 
     /// Like `query`, but authenticates first.
-    pub fn query_as(&self, password: &str, words: &str) -> String {
-        self.ask(&format!("AUTH {password}\r\n{words}"))
+    pub fn query_as(&self, password: &str, command: &str) -> String {
+        self.execute(&format!("AUTH {password}\r\n{command}"))
     }
 
-    fn ask(&self, words: &str) -> String {
-        let answer = self.send_inline(words).unwrap();
-        assert!(!answer.starts_with('-'), "{words}: {answer}");
-        answer
+    fn execute(&self, command: &str) -> String {
+        let reply = self.send_inline(command).unwrap();
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        reply
     }
 
     pub fn keys(&self) -> Vec<String> {
-        let answer = self.query("KEYS *");
-        answer.lines().skip(1).filter(|line| !line.starts_with('$')).map(str::to_owned).collect()
+        let reply = self.query("KEYS *");
+        reply.lines().skip(1).filter(|line| !line.starts_with('$')).map(str::to_owned).collect()
     }
 }
 
-fn pass_on(mut client: TcpStream, mut server: TcpStream, has_lock: &AtomicBool) {
+fn forward_until_lock(mut client: TcpStream, mut server: TcpStream, has_lock: &AtomicBool) {
     let mut bytes = [0; 1 << 16];
     while let Ok(count @ 1..) = client.read(&mut bytes) {
         let request = &bytes[..count];

@@ -1,22 +1,22 @@
 //! Locks that move between agents: `detach`, `resume` and `free`.
 
 use crate::support::agent::Agent;
-use crate::support::{Place, until};
+use crate::support::{TestDir, wait_for};
 use serde_json::{Value, json};
 
 /// Long enough that no lease expires during a test.
 const HOUR_MS: u64 = 3_600_000;
 
-fn two_agents(place: &Place) -> [Agent; 2] {
-    [(); 2].map(|()| Agent::start(place, &place.url()))
+fn two_agents(dir: &TestDir) -> [Agent; 2] {
+    [(); 2].map(|()| Agent::start(dir, &dir.url()))
 }
 
-fn message(answer: &Value) -> &str {
-    answer["message"].as_str().unwrap_or_default()
+fn message(response: &Value) -> &str {
+    response["message"].as_str().unwrap_or_default()
 }
 
-fn every_kind_changes_hands(place: &Place, url: &str) {
-    let [mut first, mut second] = [(); 2].map(|()| Agent::start(place, url));
+fn check_resume_of_all_kinds(dir: &TestDir, url: &str) {
+    let [mut first, mut second] = [(); 2].map(|()| Agent::start(dir, url));
     for request in [
         json!({"name": "a"}),
         json!({"name": "a", "permits": [2, 5], "lock_delay_ms": 1000}),
@@ -41,8 +41,8 @@ fn every_kind_changes_hands(place: &Place, url: &str) {
         }
         assert_eq!(second.holders("a")[0]["permits"], holder["permits"], "{request}");
         if request["shared"] == false || request["permits"].is_array() {
-            let left = second.ask("downgrade", json!({"hold": resumed["id"]}));
-            assert!(left["for_ms"].as_u64().is_some_and(|left| left > 0), "{request}: {left}");
+            let response = second.request("downgrade", json!({"hold": resumed["id"]}));
+            assert!(response["for_ms"].as_u64().is_some_and(|ms| ms > 0), "{request}: {response}");
             assert_eq!(second.holders("a")[0]["permits"], 1, "{request}");
         }
         assert!(second.release(&resumed) && first.is_free("a") && first.is_free("b"), "{request}");
@@ -50,27 +50,27 @@ fn every_kind_changes_hands(place: &Place, url: &str) {
 }
 
 #[test]
-fn every_kind_of_lock_is_resumed_with_its_token_and_released() {
-    let place = Place::new();
-    every_kind_changes_hands(&place, &place.url());
+fn every_lock_kind_is_resumed_with_its_token() {
+    let dir = TestDir::new();
+    check_resume_of_all_kinds(&dir, &dir.url());
 }
 
 #[cfg(feature = "_servers")]
 #[test]
-fn every_kind_of_lock_is_resumed_on_redis() {
-    let place = Place::new();
-    every_kind_changes_hands(&place, &crate::support::server::Server::start(&place, &[]).url());
+fn every_lock_kind_is_resumed_on_redis() {
+    let dir = TestDir::new();
+    check_resume_of_all_kinds(&dir, &crate::support::server::Server::start(&dir, &[]).url());
 }
 
 #[cfg(feature = "_servers")]
 #[test]
-fn a_resumed_lock_leaves_nothing_in_the_registry_of_its_first_process() {
-    let place = Place::new();
-    let server = crate::support::server::Server::start(&place, &[]);
-    let [mut first, mut second] = [(); 2].map(|()| Agent::start(&place, &server.url()));
+fn resumed_lock_leaves_no_entry_in_original_registry() {
+    let dir = TestDir::new();
+    let server = crate::support::server::Server::start(&dir, &[]);
+    let [mut first, mut second] = [(); 2].map(|()| Agent::start(&dir, &server.url()));
     let registries = || {
-        let read = "return redis.call('HVALS', redis.call('KEYS', '*client:*')[1] or '')";
-        server.query(&format!("EVAL \"{read}\" 0"))
+        let script = "return redis.call('HVALS', redis.call('KEYS', '*client:*')[1] or '')";
+        server.query(&format!("EVAL \"{script}\" 0"))
     };
     for request in [json!({"name": "job"}), json!({"name": "job", "permits": [1, 2]})] {
         for is_same_process in [true, false] {
@@ -82,15 +82,15 @@ fn a_resumed_lock_leaves_nothing_in_the_registry_of_its_first_process() {
             let resumed = worker.resume(&ticket);
             assert!(worker.release(&resumed));
 
-            until("an empty registry", || (!registries().contains(" job")).then_some(()));
+            wait_for("an empty registry", || (!registries().contains(" job")).then_some(()));
         }
     }
 }
 
 #[test]
-fn a_resumed_lock_keeps_its_options_and_ends_with_its_connection() {
-    let place = Place::new();
-    let [mut first, second] = two_agents(&place);
+fn resumed_lock_keeps_options_and_is_released_on_disconnect() {
+    let dir = TestDir::new();
+    let [mut first, second] = two_agents(&dir);
     let options = json!({"name": "a", "ttl_ms": 60_000, "min_hold_ms": HOUR_MS});
     let grant = first.acquire(options);
     let ticket = first.detach(&grant, HOUR_MS);
@@ -102,60 +102,63 @@ fn a_resumed_lock_keeps_its_options_and_ends_with_its_connection() {
 
     assert!(resumed["name"] == "a" && resumed["ttl_ms"] == 60_000, "{resumed}");
     assert!((HOUR_MS / 2..=HOUR_MS).contains(&resumed["min_hold_ms"].as_u64().unwrap()));
-    until("the cooldown", || (first.holders("a")[0]["state"] == "cooldown").then_some(()));
+    wait_for("the cooldown", || (first.holders("a")[0]["state"] == "cooldown").then_some(()));
     assert_eq!(first.resume(&ticket)["error"], "lost");
 }
 
 #[test]
-fn a_ticket_from_a_local_queue_has_its_own_token_and_never_affects_the_next_holder() {
-    let place = Place::new();
-    let [mut first, mut second] = two_agents(&place);
+fn ticket_from_local_queue_never_affects_next_holder() {
+    let dir = TestDir::new();
+    let [mut first, mut second] = two_agents(&dir);
     let earlier = first.acquire(json!({"name": "a"}));
     let [next, last] = [(); 2].map(|()| first.send("acquire", json!({"name": "a"})));
     first.holders("a");
     first.release(&earlier);
-    let grant = first.answer(next);
+    let grant = first.response(next);
     assert_eq!(grant["claim"], earlier["claim"], "the hand-off happened inside the agent");
 
     let ticket = first.detach(&grant, HOUR_MS);
     let resumed = second.resume(&ticket);
     assert!(resumed["token"] == grant["token"] && second.release(&resumed), "{resumed}");
-    let later = first.answer(last);
+    let later = first.response(last);
 
     assert_eq!(second.resume(&ticket)["error"], "lost");
     assert!(first.release(&later));
 }
 
 #[test]
-fn the_rest_of_a_set_is_released_if_one_of_its_locks_is_lost() {
-    let place = Place::new();
-    let mut agent = Agent::start(&place, &place.url());
+fn resume_releases_rest_of_set_if_one_lock_is_lost() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, &dir.url());
     let grant = agent.acquire(json!({"names": ["a", "b"]}));
     let ticket = agent.detach(&grant, HOUR_MS);
-    agent.ask("revoke", json!({"name": "b"}));
+    agent.request("revoke", json!({"name": "b"}));
 
     assert_eq!(agent.resume(&ticket)["error"], "lost");
 
-    until("the release", || agent.is_free("a").then_some(()));
+    wait_for("the release", || agent.is_free("a").then_some(()));
 }
 
 #[test]
-fn a_ticket_of_another_store_is_lost_there_with_a_hint() {
-    let place = Place::new();
-    let mut agent = Agent::start(&place, &place.url());
+fn ticket_of_another_store_is_reported_lost_with_hint() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, &dir.url());
     let grant = agent.acquire(json!({"name": "a"}));
     let ticket = agent.detach(&grant, HOUR_MS);
 
-    let answer = agent.connect(json!({"url": "memory:"})).resume(&ticket);
+    let response = agent.connect(json!({"url": "memory:"})).resume(&ticket);
 
-    assert!(answer["error"] == "lost" && message(&answer).contains("another store"), "{answer}");
+    assert!(
+        response["error"] == "lost" && message(&response).contains("another store"),
+        "{response}"
+    );
     assert_eq!(agent.resume(&ticket)["token"], grant["token"]);
 }
 
 #[test]
-fn a_detach_that_fails_releases_the_locks() {
-    let place = Place::new();
-    let mut agent = Agent::start(&place, "memory:");
+fn failed_detach_releases_locks() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, "memory:");
     let names: Vec<String> = (0..=100).map(|number| number.to_string()).collect();
 
     for (request, ttl_ms, cause) in [
@@ -163,47 +166,47 @@ fn a_detach_that_fails_releases_the_locks() {
         (json!({"names": names}), HOUR_MS, "at most 100"),
     ] {
         let grant = agent.acquire(request);
-        let answer = agent.ask("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
+        let response = agent.request("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
 
-        assert!(answer["error"] == "config" && message(&answer).contains(cause), "{answer}");
-        until("the release", || agent.is_free("0").then_some(()));
-        let again = agent.ask("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
+        assert!(response["error"] == "config" && message(&response).contains(cause), "{response}");
+        wait_for("the release", || agent.is_free("0").then_some(()));
+        let again = agent.request("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
         assert_eq!(again["error"], "lost");
     }
 }
 
 #[test]
-fn a_release_undoes_a_detach_before_or_after_its_answer() {
-    let place = Place::new();
-    let mut agent = Agent::start(&place, &place.url());
+fn release_undoes_detach_before_or_after_its_response() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, &dir.url());
 
-    for is_answered in [false, true] {
+    for await_response in [false, true] {
         let grant = agent.acquire(json!({"names": ["a", "b"]}));
         let detach = agent.send("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
-        if is_answered {
-            assert!(agent.answer(detach)["ticket"].is_string());
+        if await_response {
+            assert!(agent.response(detach)["ticket"].is_string());
         }
         agent.release(&grant);
 
-        until("the release", || (agent.is_free("a") && agent.is_free("b")).then_some(()));
+        wait_for("the release", || (agent.is_free("a") && agent.is_free("b")).then_some(()));
     }
 }
 
 #[test]
-fn a_detach_cancels_a_resume_and_keeps_its_ticket() {
-    let place = Place::new();
-    let [mut first, mut second] = two_agents(&place);
+fn detach_cancels_resume_and_keeps_ticket_valid() {
+    let dir = TestDir::new();
+    let [mut first, mut second] = two_agents(&dir);
     let grant = first.acquire(json!({"name": "a"}));
     let ticket = first.detach(&grant, HOUR_MS);
 
-    for is_answered in [false, true] {
+    for await_response in [false, true] {
         let resume = second.send("resume", json!({"ticket": ticket}));
-        if is_answered {
-            assert_eq!(second.answer(resume)["token"], grant["token"]);
+        if await_response {
+            assert_eq!(second.response(resume)["token"], grant["token"]);
         }
-        second.ask("detach", json!({"hold": resume, "ttl_ms": 400}));
+        second.request("detach", json!({"hold": resume, "ttl_ms": 400}));
 
-        assert_eq!(second.ask("check", json!({"hold": resume}))["for_ms"], 0);
+        assert_eq!(second.request("check", json!({"hold": resume}))["for_ms"], 0);
         assert!(first.holders("a")[0]["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2);
     }
     assert_eq!(first.resume(&ticket)["token"], grant["token"]);
@@ -211,12 +214,12 @@ fn a_detach_cancels_a_resume_and_keeps_its_ticket() {
 
 #[cfg(feature = "_servers")]
 #[test]
-fn the_release_of_a_resumed_lock_outlasts_an_outage_longer_than_its_ttl() {
-    let place = Place::new();
-    let server = crate::support::server::Server::start(&place, &[]);
+fn release_of_resumed_lock_survives_outage_longer_than_ttl() {
+    let dir = TestDir::new();
+    let server = crate::support::server::Server::start(&dir, &[]);
     let proxy = leasehold_testkit::proxy::Proxy::for_port(server.port());
-    let mut first = Agent::start(&place, &server.url());
-    let mut worker = Agent::start(&place, &proxy.url());
+    let mut first = Agent::start(&dir, &server.url());
+    let mut worker = Agent::start(&dir, &proxy.url());
     let grant = first.acquire(json!({"name": "a", "ttl_ms": 3000}));
     let resumed = worker.resume(&first.detach(&grant, HOUR_MS));
     proxy.reject_connections(true);
@@ -227,15 +230,15 @@ fn the_release_of_a_resumed_lock_outlasts_an_outage_longer_than_its_ttl() {
     assert!(!first.is_free("a"));
     proxy.reject_connections(false);
 
-    until("the release", || first.is_free("a").then_some(()));
+    wait_for("the release", || first.is_free("a").then_some(()));
 }
 
 #[cfg(feature = "_servers")]
 #[test]
-fn a_fallback_rules_out_detaching() {
-    let place = Place::new();
-    let server = crate::support::server::Server::start(&place, &[]);
-    let mut agent = Agent::start(&place, &server.url());
+fn detach_is_unsupported_with_fallback() {
+    let dir = TestDir::new();
+    let server = crate::support::server::Server::start(&dir, &[]);
+    let mut agent = Agent::start(&dir, &server.url());
     let grant = agent.acquire(json!({"name": "a"}));
     let ticket = agent.detach(&grant, HOUR_MS);
 
@@ -246,9 +249,9 @@ fn a_fallback_rules_out_detaching() {
 }
 
 #[test]
-fn locks_are_freed_only_once_their_agent_has_exited() {
-    let place = Place::new();
-    let [mut old, mut new] = two_agents(&place);
+fn locks_are_freed_only_after_their_agent_exits() {
+    let dir = TestDir::new();
+    let [mut old, mut new] = two_agents(&dir);
     let set = old.acquire(json!({"names": ["a", "b"], "ttl_ms": HOUR_MS}));
     let job = old.acquire(json!({"name": "job", "ttl_ms": HOUR_MS}));
     let hello = old.hello.clone();
@@ -256,28 +259,28 @@ fn locks_are_freed_only_once_their_agent_has_exited() {
     assert!(!new.free(&hello, set["claims"].clone(), 0), "another agent");
 
     old.process.signal("KILL");
-    old.process.end();
+    old.process.wait();
 
-    let elsewhere = json!({"instance": format!("{}:another", hello["pid"])});
-    assert!(!new.free(&elsewhere, set["claims"].clone(), 0) && !new.is_free("a"));
+    let other_host = json!({"instance": format!("{}:another", hello["pid"])});
+    assert!(!new.free(&other_host, set["claims"].clone(), 0) && !new.is_free("a"));
     assert!(new.free(&hello, set["claims"].clone(), 0) && new.is_free("a") && new.is_free("b"));
     assert!(new.free(&hello, json!({"job": job["claim"]}), HOUR_MS));
     assert_eq!(new.holders("job")[0]["state"], "cooldown");
 }
 
 #[test]
-fn the_claim_of_a_broken_connection_never_passes_to_another_hold() {
-    let place = Place::new();
-    let [mut old, mut new] = two_agents(&place);
+fn claim_of_broken_connection_never_passes_to_another_hold() {
+    let dir = TestDir::new();
+    let [mut old, mut new] = two_agents(&dir);
     let mut broken = old.connect(json!({}));
     let lost = broken.acquire(json!({"name": "a", "ttl_ms": HOUR_MS}));
     let waiter = old.send("acquire", json!({"name": "a", "ttl_ms": HOUR_MS}));
     old.holders("a");
 
     drop(broken);
-    let next = old.answer(waiter);
+    let next = old.response(waiter);
     old.process.signal("KILL");
-    old.process.end();
+    old.process.wait();
 
     assert!(!new.free(&old.hello, json!({"a": lost["claim"]}), 0));
     assert_eq!(new.holders("a")[0]["claim"], next["claim"]);
@@ -285,14 +288,14 @@ fn the_claim_of_a_broken_connection_never_passes_to_another_hold() {
 
 #[cfg(feature = "_servers")]
 #[test]
-fn a_release_that_the_store_does_not_confirm_has_a_warning() {
-    let place = Place::new();
-    let mut server = crate::support::server::Server::start(&place, &[]);
-    let mut agent = Agent::start(&place, &server.url());
+fn unconfirmed_release_returns_warning() {
+    let dir = TestDir::new();
+    let mut server = crate::support::server::Server::start(&dir, &[]);
+    let mut agent = Agent::start(&dir, &server.url());
     let grant = agent.acquire(json!({"name": "a"}));
     server.kill();
 
-    let answer = agent.ask("release", json!({"hold": grant["id"]}));
+    let response = agent.request("release", json!({"hold": grant["id"]}));
 
-    assert!(answer["warnings"][0].as_str().unwrap().contains("the release of a"), "{answer}");
+    assert!(response["warnings"][0].as_str().unwrap().contains("the release of a"), "{response}");
 }
