@@ -97,27 +97,27 @@ pub struct ReqNo(pub u32);
 
 /// The permits that a claim requests: `permits` out of the resource's `capacity`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Want {
+pub struct PermitRequest {
     permits: u32,
     capacity: u32,
 }
 
-impl Want {
+impl PermitRequest {
     /// One permit out of one: a mutex.
-    pub const ALL_OF_ONE: Want = Want { permits: 1, capacity: 1 };
+    pub const MUTEX: PermitRequest = PermitRequest { permits: 1, capacity: 1 };
 
     /// The capacity of every read-write lock, in all versions: the maximum number of readers.
     pub const READERS: u32 = 1 << 16;
 
     /// In a renewal, keeps all permits that the claim holds.
-    pub const AS_HELD: Want = Want { permits: u32::MAX, capacity: u32::MAX };
+    pub const AS_HELD: PermitRequest = PermitRequest { permits: u32::MAX, capacity: u32::MAX };
 
     /// `permits` of `capacity`; `None` unless 1 ≤ permits ≤ capacity.
-    pub const fn new(permits: u32, capacity: u32) -> Option<Want> {
+    pub const fn new(permits: u32, capacity: u32) -> Option<PermitRequest> {
         if permits == 0 || permits > capacity {
             return None;
         }
-        Some(Want { permits, capacity })
+        Some(PermitRequest { permits, capacity })
     }
 
     /// The number of permits requested.
@@ -139,7 +139,8 @@ impl Want {
     /// claim gets all of them. So does a semaphore's claim while a read-write lock is in use,
     /// because as a reader it would have no limit.
     pub const fn permits_of(self, capacity: u32) -> u32 {
-        let is_among_readers = capacity == Want::READERS && self.capacity != Want::READERS;
+        let is_among_readers =
+            capacity == PermitRequest::READERS && self.capacity != PermitRequest::READERS;
         let gets_all = self.is_exclusive() || is_among_readers || self.permits > capacity;
         if gets_all { capacity } else { self.permits }
     }
@@ -147,7 +148,8 @@ impl Want {
     /// True for a non-exclusive semaphore claim on a read-write lock, and for a reader on a
     /// semaphore. If such a claim is next when the last holder leaves, its own capacity applies.
     pub const fn is_other_kind(self, capacity: u32) -> bool {
-        !self.is_exclusive() && (self.capacity == Want::READERS) != (capacity == Want::READERS)
+        !self.is_exclusive()
+            && (self.capacity == PermitRequest::READERS) != (capacity == PermitRequest::READERS)
     }
 }
 
@@ -177,25 +179,26 @@ mod tests {
 
     #[test]
     fn permits_never_exceed_capacity() {
-        assert_eq!(Want::new(0, 1), None);
-        assert_eq!(Want::new(2, 1), None);
-        assert_eq!(Want::new(1, 1), Some(Want::ALL_OF_ONE));
+        assert_eq!(PermitRequest::new(0, 1), None);
+        assert_eq!(PermitRequest::new(2, 1), None);
+        assert_eq!(PermitRequest::new(1, 1), Some(PermitRequest::MUTEX));
     }
 
     #[test]
     fn permits_adapt_to_capacity_in_use() {
-        let permits_of =
-            |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
+        let permits_of = |permits, capacity, in_use| {
+            PermitRequest::new(permits, capacity).unwrap().permits_of(in_use)
+        };
         assert_eq!(
             [permits_of(1, 5, 10), permits_of(3, 5, 2), permits_of(5, 5, 10), permits_of(5, 5, 2)],
             [1, 2, 10, 2]
         );
-        assert_eq!(Want::ALL_OF_ONE.permits_of(1 << 16), 1 << 16);
+        assert_eq!(PermitRequest::MUTEX.permits_of(1 << 16), 1 << 16);
         assert_eq!(
             [permits_of(1, 2, 1 << 16), permits_of(1, 1 << 16, 2)],
             [1 << 16, 1],
             "a semaphore keeps its limit"
         );
-        assert!(Want::AS_HELD.is_exclusive(), "engines use this to recognise a mutex");
+        assert!(PermitRequest::AS_HELD.is_exclusive(), "engines use this to recognise a mutex");
     }
 }

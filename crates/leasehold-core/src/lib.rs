@@ -18,6 +18,7 @@ extern crate std;
 
 pub mod access;
 mod claim;
+mod compat;
 mod holder;
 mod lease;
 mod local_queue;
@@ -29,9 +30,9 @@ pub mod table;
 mod time;
 mod token;
 
-pub use claim::{ClaimId, ParseClaimIdError, ReqNo, Want};
+pub use claim::{ClaimId, ParseClaimIdError, PermitRequest, ReqNo};
 pub use holder::{
-    Event, Failed, Holder, Input, LostWhy, Released, Reply, Request, RequestError, Start, Verb,
+    Event, Failed, Holder, Input, LossReason, Released, Reply, Request, RequestError, Start, Verb,
     Wait,
 };
 pub use lease::Timing;
@@ -45,3 +46,5 @@ pub use request::{
 pub use table::Table;
 pub use time::Instant;
 pub use token::Token;
+#[doc(hidden)]
+pub use {claim::PermitRequest as Want, holder::LossReason as LostWhy};

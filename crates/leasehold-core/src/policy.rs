@@ -45,9 +45,7 @@ pub struct HoldPolicy {
     pub lock_delay: Duration,
     /// Where the lock must be stored before it counts as held; default [`Durability::Server`].
     pub durability: Durability,
-    /// The maximum heartbeat interval. A waiter repeats its request every quarter of the TTL, and
-    /// at least this often. A longer interval means fewer requests, but a dead waiter stays in the
-    /// queue for longer. Default: 2 s, or 10 s on stores that charge per request.
+    #[doc(hidden)]
     pub longest_beat: Duration,
     /// A holder renews after a third of its lease, and at least this often. Default: no limit.
     #[doc(hidden)]
@@ -63,7 +61,7 @@ impl Default for HoldPolicy {
             min_hold: Duration::ZERO,
             lock_delay: Duration::ZERO,
             durability: Durability::Server,
-            longest_beat: HoldPolicy::LONGEST_BEAT,
+            longest_beat: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
             longest_renewal_interval: Duration::MAX,
         }
     }
@@ -74,8 +72,8 @@ impl HoldPolicy {
     pub const MIN_TTL: Duration = Duration::from_millis(400);
     /// The maximum TTL, `min_hold` and `lock_delay`.
     pub const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
-    /// The default of [`longest_beat`](HoldPolicy::longest_beat).
-    pub const LONGEST_BEAT: Duration = Duration::from_secs(2);
+    /// The default of [`HoldPolicy::max_heartbeat_interval`].
+    pub const DEFAULT_MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
     /// The default policy with this TTL.
     pub fn with_ttl(ttl: Duration) -> HoldPolicy {
@@ -110,14 +108,26 @@ impl HoldPolicy {
         Ok(())
     }
 
-    /// How often a waiter repeats its request: a quarter of the TTL, capped at `longest_beat`.
-    pub fn beat(&self) -> Duration {
+    /// The maximum heartbeat interval. A waiter repeats its request every quarter of the TTL, and
+    /// at least this often. A longer interval means fewer requests, but a dead waiter stays in the
+    /// queue for longer. Default: 2 s, or 10 s on stores that charge per request.
+    pub fn max_heartbeat_interval(&self) -> Duration {
+        self.longest_beat
+    }
+
+    /// Sets [`HoldPolicy::max_heartbeat_interval`].
+    pub fn set_max_heartbeat_interval(&mut self, interval: Duration) {
+        self.longest_beat = interval;
+    }
+
+    /// How often a waiter repeats its request: a quarter of the TTL, up to the maximum.
+    pub fn heartbeat_interval(&self) -> Duration {
         (self.ttl / 4).min(self.longest_beat)
     }
 
     /// How long a queue entry lives after its last request arrived: three heartbeat intervals.
     pub fn place_life(&self) -> Duration {
-        self.beat() * 3
+        self.heartbeat_interval() * 3
     }
 }
 

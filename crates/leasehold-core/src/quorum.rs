@@ -34,7 +34,7 @@ impl Ballots {
     }
 
     /// Makes all later ballots exceed `ballot`: a node's clock, or a token that a node accepted.
-    pub fn saw(&mut self, now: Instant, ballot: u64) {
+    pub fn observe(&mut self, now: Instant, ballot: u64) {
         self.last = self.last.max(ballot);
         self.origin_us = self.origin_us.max(ballot.saturating_sub(micros(now)));
     }
@@ -241,13 +241,13 @@ mod tests {
     #[test]
     fn ballots_increase_and_follow_fastest_clock() {
         let (mut ballots, second) = (Ballots::default(), Instant::from_nanos(1_000_000_000));
-        ballots.saw(second, 50_000_000);
+        ballots.observe(second, 50_000_000);
         let first = ballots.draw(second, 1);
         assert!(first > 50_000_000);
         assert_eq!(ballots.draw(second, 16), first + 1);
         assert_eq!(ballots.draw(second, 1), first + 17, "a ballot reserves all its tokens");
         assert_eq!(ballots.draw(second + Duration::from_secs(2), 1), 52_000_000);
-        ballots.saw(second, 7);
+        ballots.observe(second, 7);
         assert!(ballots.draw(second, 1) > 52_000_000);
     }
 }

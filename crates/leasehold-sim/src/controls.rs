@@ -3,7 +3,7 @@
 use crate::executor::now;
 use crate::guarantee::Guarantee;
 use leasehold::engine::{
-    Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reply,
+    Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reply,
     Request,
 };
 use leasehold::{ClaimId, Durability, Error, Instant, ResourceName, Token};
@@ -199,22 +199,27 @@ impl Engine for BuggyEngine {
         self.engine.forget(claim);
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         self.engine.inspect(resource, deadline)
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.engine.list(deadline)
     }
 
-    fn resize(&self, name: ResourceName, permits: u32, deadline: Instant) -> Answer<Option<u32>> {
+    fn resize(
+        &self,
+        name: ResourceName,
+        permits: u32,
+        deadline: Instant,
+    ) -> EngineFuture<Option<u32>> {
         if self.bug == Control::IgnoredResize {
             return Box::pin(async move { Ok(Some(permits)) });
         }
         self.engine.resize(name, permits, deadline)
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         self.engine.close()
     }
 }

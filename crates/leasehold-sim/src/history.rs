@@ -4,7 +4,7 @@ use crate::executor::now;
 use crate::guarantee::Violation;
 use crate::scene::{Fault, Intervention, Job, OperatorAction, Scene};
 use crate::writes::Writes;
-use leasehold::{ClaimId, LostWhy, Token};
+use leasehold::{ClaimId, LossReason, Token};
 use std::cell::RefCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
@@ -50,7 +50,7 @@ pub struct Attempt {
     /// How many requests the job's host sent during the acquire.
     pub requests: u64,
     /// When and why the job lost the lock.
-    pub loss: Option<(Duration, LostWhy)>,
+    pub loss: Option<(Duration, LossReason)>,
     /// When another client renewed the detached hold, and whether the store still had it.
     pub detached_renewal: Option<(Range<Duration>, bool)>,
     /// When the job stopped using the lock.

@@ -195,7 +195,7 @@ impl JobTask {
         safety::on_detach(self.index, detached.deadline);
         sleep(delay).await;
         let client = connect(&self.scene, self.job.host).await;
-        let (hold, started) = (client.claimed(&detached.resource, detached.claim)?, now());
+        let (hold, started) = (client.detached_hold(&detached.resource, detached.claim)?, now());
         if let Ok(deadline) = hold.renew(self.job.options.ttl).await {
             self.log(format_args!("renews by its claim: {}", deadline.is_some()));
             self.record(|attempt| {

@@ -334,7 +334,8 @@ mod tests {
         for counter in [1, 35, 36, 1_700_000_000_000_000, (1 << 53) - 1] {
             let token = Token::new(0, counter);
             let entry =
-                crate::Listed::read(format!("17 h {} a", encode_token(token)).as_bytes()).unwrap();
+                crate::RegistryEntry::read(format!("17 h {} a", encode_token(token)).as_bytes())
+                    .unwrap();
             assert_eq!(entry.token, token);
         }
     }

@@ -21,7 +21,10 @@ pub use call::{
 pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, SLOTS, Space, slot};
 pub use reply::{
-    ClaimOutcome, Listed, LockState, LockView, Malformed, NativeOutcome, Push, Record,
+    ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
     ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter,
 };
 pub use scripts::{ALL, Script};
+
+#[doc(hidden)]
+pub use RegistryEntry as Listed;

@@ -398,7 +398,7 @@ impl Push {
 
 /// An entry of a client's registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct RegistryEntry {
     /// When the claim entered its state, in ms since 1970 by the server's clock.
     pub since_ms: u64,
     /// The state of the claim.
@@ -409,9 +409,9 @@ pub struct Listed {
     pub resource: ResourceName,
 }
 
-impl Listed {
+impl RegistryEntry {
     /// Parses the value of a registry field. Returns `None` if it has another schema.
-    pub fn read(value: &[u8]) -> Option<Listed> {
+    pub fn read(value: &[u8]) -> Option<RegistryEntry> {
         let mut fields = std::str::from_utf8(value).ok()?.splitn(4, ' ');
         let since_ms = fields.next()?.parse().ok()?;
         let state = match fields.next()? {
@@ -422,7 +422,7 @@ impl Listed {
         };
         let token = Token::new(0, u64::from_str_radix(fields.next()?, 36).ok()?);
         let resource = ResourceName::stored(fields.next()?).ok()?;
-        Some(Listed { since_ms, state, token, resource })
+        Some(RegistryEntry { since_ms, state, token, resource })
     }
 }
 
@@ -609,11 +609,11 @@ mod tests {
 
     #[test]
     fn registry_entry_keeps_spaces_in_name() {
-        let entry = Listed::read(b"17 w 0 a b  c").unwrap();
+        let entry = RegistryEntry::read(b"17 w 0 a b  c").unwrap();
         assert_eq!(
             (entry.resource.as_str(), entry.token, entry.state),
             ("a b  c", None, HoldState::Waiting)
         );
-        assert_eq!(Listed::read(b"17 x 0 a"), None);
+        assert_eq!(RegistryEntry::read(b"17 x 0 a"), None);
     }
 }

@@ -31,7 +31,9 @@ pub(crate) async fn run(url: &str) -> Result<Vec<String>, Error> {
     let mut found = Vec::new();
     while !servers.is_empty() {
         let leader = leaders.next().await?; // `None` while no server leads
-        let Some(address) = leader.and_then(|leader| leader.about?.label) else { continue };
+        let Some(address) = leader.and_then(|leader| leader.client_info()?.label.clone()) else {
+            continue;
+        };
         if let Some(server) = servers.remove(&address) {
             server.abort();
             found.push(address);

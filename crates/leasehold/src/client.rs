@@ -4,16 +4,16 @@ use crate::driver::{self, Driver, DriverParts, EventRouter, Observers};
 use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
 use crate::engines::{self, FallbackOptions, fallback::Fallback};
 use crate::error::Error;
-use crate::lock::detached_hold::Claimed;
+use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
 use crate::lock::kinds::{Election, Lock, LockSet, RwLock};
-use crate::lock::notice::{Notice, Survey};
+use crate::lock::notice::{Notice, StoreSnapshot};
 use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
 use crate::outcome::Released;
 use crate::url::{CredentialSource, Credentials, Provider, Scheme, Url, clean_url};
-use crate::world::{Unpoisoned, World};
-use leasehold_core::{ClaimId, ReleaseMode, ResourceName, Timing, Want};
+use crate::world::{Runtime, Unpoisoned};
+use leasehold_core::{ClaimId, PermitRequest, ReleaseMode, ResourceName, Timing};
 use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
@@ -84,14 +84,14 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a valid [`ResourceName`].
     pub fn mutex(&self, name: impl AsRef<str>) -> Result<Lock, Error> {
-        Lock::new(&self.session, name.as_ref(), Want::ALL_OF_ONE)
+        Lock::new(&self.session, name.as_ref(), PermitRequest::MUTEX)
     }
 
     /// Returns a lock on `name` with up to `permits` holders at a time.
     ///
     /// Permits are leased, so those of a crashed holder are freed after one TTL. If clients
     /// disagree about the number of permits, they all follow the number in use, and observers
-    /// receive [`What::Capacity`](crate::What::Capacity); [`Client::resize`] changes it. So a
+    /// receive [`EventKind::Capacity`](crate::EventKind::Capacity); [`Client::resize`] changes it. So a
     /// rolling deployment can change the number without locking any client out.
     ///
     /// # Errors
@@ -111,7 +111,11 @@ impl Client {
     /// ```
     pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Result<Lock, Error> {
         let no_permits = || Error::config("a semaphore needs at least one permit");
-        Lock::new(&self.session, name.as_ref(), Want::new(1, permits).ok_or_else(no_permits)?)
+        Lock::new(
+            &self.session,
+            name.as_ref(),
+            PermitRequest::new(1, permits).ok_or_else(no_permits)?,
+        )
     }
 
     /// Returns a lock on `name` with one writer or many readers.
@@ -148,8 +152,12 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a valid [`ResourceName`].
-    pub fn claimed(&self, name: impl AsRef<str>, claim: ClaimId) -> Result<Claimed, Error> {
-        Ok(Claimed::new(Arc::clone(&self.session), ResourceName::new(name.as_ref())?, claim))
+    pub fn detached_hold(
+        &self,
+        name: impl AsRef<str>,
+        claim: ClaimId,
+    ) -> Result<DetachedHold, Error> {
+        Ok(DetachedHold::new(Arc::clone(&self.session), ResourceName::new(name.as_ref())?, claim))
     }
 
     /// Returns the holders and waiters of `name`.
@@ -212,7 +220,8 @@ impl Client {
     ///
     /// # Cancel safety
     /// This method is cancel safe: it only reads.
-    pub async fn survey(&self) -> Result<Survey, Error> {
+    #[doc(hidden)]
+    pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
         let generation = || driver.call(CALL_TIMEOUT, |limit| driver.engine().generation(limit));
         let first_generation = generation().await?;
@@ -222,11 +231,12 @@ impl Client {
             // The locks may be those of the earlier generation.
             snapshot = self.read_all().await?;
         }
-        Ok(Survey { generation, ..snapshot })
+        Ok(StoreSnapshot { generation, ..snapshot })
     }
 
     /// Returns how many locks the latest list or snapshot has read so far, and the total. Both are
     /// zero on stores that list in one step, and with Redlock.
+    #[doc(hidden)]
     pub fn list_progress(&self) -> (usize, usize) {
         *self.session.driver().monitoring.list_progress.locked()
     }
@@ -244,16 +254,16 @@ impl Client {
         driver.call(CALL_TIMEOUT, |deadline| engine.discard(resource, deadline)).await
     }
 
-    async fn read_all(&self) -> Result<Survey, Error> {
+    async fn read_all(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
         let io_deadline = driver.runtime().now() + CALL_TIMEOUT;
         let (locks, usage) =
             driver.call(LIST_TIMEOUT, |_| engine.list_with_usage(io_deadline)).await?;
-        Ok(Survey { usage, ..Survey::from_locks(locks) })
+        Ok(StoreSnapshot { usage, ..StoreSnapshot::from_locks(locks) })
     }
 
-    /// Publishes a notice, which each [`Client::survey`] includes until the guard is released, and
+    /// Publishes a notice, which each [`Client::snapshot`] includes until the guard is released, and
     /// for at least 30 s. Returns `None` on object storage, where it would leave an object behind.
     ///
     /// # Errors
@@ -261,13 +271,14 @@ impl Client {
     ///
     /// # Cancel safety
     /// The notice may still be published.
-    pub async fn post(&self, notice: Notice) -> Result<Option<Guard>, Error> {
+    #[doc(hidden)]
+    pub async fn publish_notice(&self, notice: Notice) -> Result<Option<Guard>, Error> {
         let driver = self.session.driver();
         if driver.engine().capabilities().keeps_free_locks {
             return Ok(None);
         }
         let name = ResourceName::stored(&notice.lock_name(driver.runtime().random()))?;
-        Lock::from_resource(&self.session, name, Want::ALL_OF_ONE)?
+        Lock::from_resource(&self.session, name, PermitRequest::MUTEX)?
             .min_hold(MIN_NOTICE_DURATION)
             .try_acquire()
             .await
@@ -289,8 +300,7 @@ impl Client {
     /// Force-releases all holds of `name`, and returns how many there were.
     ///
     /// Each holder is notified of the loss, and the next grant waits until it releases or its lease
-    /// expires. With `now`, the next grant does not wait. That breaks mutual exclusion, because the
-    /// old holder may still be working.
+    /// expires. Pass `false` for `now`: with `true`, this is [`Client::revoke_now`].
     ///
     /// # Errors
     /// Same as [`Client::inspect`].
@@ -302,10 +312,23 @@ impl Client {
         let mode = if now { ReleaseMode::RevokeNow } else { ReleaseMode::Revoke };
         let mut revoked = 0;
         for claim in inspection.holders.iter().filter_map(|holder| holder.claim) {
-            let hold = Claimed::new(Arc::clone(&self.session), inspection.resource.clone(), claim);
+            let hold =
+                DetachedHold::new(Arc::clone(&self.session), inspection.resource.clone(), claim);
             revoked += usize::from(hold.send_release(mode).await? == Released::Released);
         }
         Ok(revoked)
+    }
+
+    /// Like [`Client::revoke`], but the next grant does not wait for the old holders. **This breaks
+    /// mutual exclusion** if one of them is still working.
+    ///
+    /// # Errors
+    /// Same as [`Client::inspect`].
+    ///
+    /// # Cancel safety
+    /// The holds that were revoked so far stay revoked.
+    pub async fn revoke_now(&self, name: impl AsRef<str>) -> Result<usize, Error> {
+        self.revoke(name, true).await
     }
 
     /// Cancels the `min_hold` cooldown of `name`. Returns false and changes nothing if the lock is
@@ -323,7 +346,8 @@ impl Client {
         for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
             for holder in self.inspect(&resource).await?.holders {
                 if let (ClaimState::Cooldown, Some(claim)) = (holder.state, holder.claim) {
-                    let cooldown = Claimed::new(Arc::clone(&self.session), resource.clone(), claim);
+                    let cooldown =
+                        DetachedHold::new(Arc::clone(&self.session), resource.clone(), claim);
                     cooldown.send_release(mode).await?;
                     reopened = mode == ReleaseMode::RevokeNow;
                 }
@@ -350,11 +374,11 @@ impl Client {
         self.session.check_writable()?;
         let invalid = match permits {
             0 | 1 => Some("a semaphore cannot be resized to fewer than two permits"),
-            Want::READERS => Some("65536 permits are reserved for a read-write lock"),
+            PermitRequest::READERS => Some("65536 permits are reserved for a read-write lock"),
             _ => None,
         };
         if let Some(message) = invalid {
-            return Err(Error::config(message).about(&resource));
+            return Err(Error::config(message).with_resource(&resource));
         }
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
@@ -570,14 +594,14 @@ impl ClientBuilder {
             Error::unavailable("cannot create more threads or open more files").caused_by(error)
         };
         driver::start_threads().map_err(os_error)?;
-        let runtime = World::with_thread("leasehold-driver").map_err(os_error)?;
+        let runtime = Runtime::with_thread("leasehold-driver").map_err(os_error)?;
         let inbox = EventRouter::default();
         let mut client_info = ClientInfo::this_process(self.label);
         client_info.program = self.program.unwrap_or(client_info.program);
         client_info.pid = self.pid.unwrap_or(client_info.pid);
         let context = Context {
             world: runtime.clone(),
-            client: World::unique(),
+            client: Runtime::unique_id(),
             about: client_info,
             events: inbox.event_sender().with_read_only(self.read_only),
         };
@@ -598,7 +622,7 @@ impl ClientBuilder {
 }
 
 /// Stops the driver thread if opening the engine fails or is cancelled.
-struct StopOnDrop(Option<World>);
+struct StopOnDrop(Option<Runtime>);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {

@@ -94,7 +94,7 @@ impl Error {
     /// A reply that the engine does not understand: permanent while the client connects, and
     /// transient afterwards. See [`Error::after_connect`].
     pub(crate) fn unexpected_reply(message: impl Into<String>) -> Error {
-        Error::unsupported(message).maybe_done()
+        Error::unsupported(message).with_unknown_outcome()
     }
 
     /// Makes an unexpected reply retryable. The store has already served this client, so the likely
@@ -112,13 +112,13 @@ impl Error {
     }
 
     /// Adds the engine's name.
-    pub fn on(mut self, engine: &'static str) -> Error {
+    pub fn with_engine(mut self, engine: &'static str) -> Error {
         Arc::make_mut(&mut self.inner).engine = Some(engine);
         self
     }
 
     /// Adds the resource.
-    pub fn about(mut self, resource: &ResourceName) -> Error {
+    pub fn with_resource(mut self, resource: &ResourceName) -> Error {
         Arc::make_mut(&mut self.inner).resource = Some(resource.clone());
         self
     }
@@ -139,7 +139,7 @@ impl Error {
     }
 
     /// Marks the outcome as unknown: the store may have executed the request.
-    pub fn maybe_done(mut self) -> Error {
+    pub fn with_unknown_outcome(mut self) -> Error {
         Arc::make_mut(&mut self.inner).outcome_unknown = true;
         self
     }
@@ -241,7 +241,7 @@ impl RequestError for Error {
     }
 
     fn unanswered() -> Error {
-        Error::unavailable("the store did not answer in time").maybe_done()
+        Error::unavailable("the store did not answer in time").with_unknown_outcome()
     }
 }
 
@@ -265,9 +265,9 @@ mod tests {
     fn display_includes_engine_and_resource() {
         let name = ResourceName::new("order:1:pay").unwrap();
         let error = Error::unavailable("the store did not answer in time")
-            .on("redis")
-            .about(&name)
-            .maybe_done();
+            .with_engine("redis")
+            .with_resource(&name)
+            .with_unknown_outcome();
         assert_eq!(
             error.to_string(),
             "redis: the store did not answer in time (resource \"order:1:pay\")"
@@ -279,7 +279,8 @@ mod tests {
     #[test]
     fn debug_is_one_sentence_with_cause() {
         let cause = std::io::Error::other("the disk is on fire");
-        let error = Error::unavailable("locks.db cannot be used").on("sqlite").caused_by(cause);
+        let error =
+            Error::unavailable("locks.db cannot be used").with_engine("sqlite").caused_by(cause);
         assert_eq!(format!("{error:?}"), "sqlite: locks.db cannot be used: the disk is on fire");
     }
 
@@ -288,7 +289,7 @@ mod tests {
         let name = ResourceName::new("a").unwrap();
         let denied = std::io::Error::other("ERROR: permission denied");
         let error = Error::permission("the user lacks a privilege").with_fix_sql("GRANT x TO y;");
-        let error = error.caused_by(denied).about(&name);
+        let error = error.caused_by(denied).with_resource(&name);
 
         let summary = "the user lacks a privilege (resource \"a\")";
         let suffix = "; an administrator of the database runs:\nGRANT x TO y;";

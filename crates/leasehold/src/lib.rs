@@ -43,6 +43,7 @@
 //! - `metrics`, `tracing`: [`observers`] that report lock events to these crates.
 //! - `diagnose`: the checks of `leasehold doctor`.
 //! - `conformance`: the test suites that every engine must pass.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
     all(test, not(feature = "_simulation")),
     allow(unused, reason = "some unit tests need all engines")
@@ -69,6 +70,7 @@
 
 pub mod blocking;
 mod client;
+mod compat;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[cfg(feature = "diagnose")]
@@ -109,20 +111,29 @@ pub mod world;
 pub use client::{Client, ClientBuilder};
 #[allow(deprecated)]
 pub use engine::{About, Party, PartyState};
-pub use engine::{ClaimInfo, ClaimState, ClientInfo, ClientUsage, Inspection, LockUsage, Usage};
+pub use engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
+#[doc(hidden)]
+pub use engine::{ClientUsage, LockUsage, Usage};
 pub use engines::fallback::Fallback;
 pub use error::{Error, ErrorKind};
 pub use leasehold_core::{
-    ClaimId, Durability, HoldPolicy, Instant, NameError, PolicyError, Renewal, ResourceName,
-    Timing, Token, Want,
+    ClaimId, Durability, HoldPolicy, Instant, NameError, PermitRequest, PolicyError, Renewal,
+    ResourceName, Timing, Token,
 };
-pub use lock::detached_hold::Claimed;
+pub use lock::detached_hold::DetachedHold;
 pub use lock::guard::{Detached, Guard, TransactionCheck};
 pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock};
-pub use lock::notice::{Notice, Survey};
+#[doc(hidden)]
+pub use lock::notice::{Notice, StoreSnapshot};
 pub use lock::session::Owner;
 #[doc(hidden)]
 pub use net::file::open_text;
-pub use observers::observer::{Observed, Observer, What};
-pub use outcome::{Failure, GuardState, LostWhy, Released};
+pub use observers::observer::{EventKind, LockEvent, Observer};
+pub use outcome::{Failure, GuardState, LossReason, Released};
 pub use url::Credentials;
+
+#[doc(hidden)]
+pub use {
+    DetachedHold as Claimed, EventKind as What, LockEvent as Observed, LossReason as LostWhy,
+    PermitRequest as Want, StoreSnapshot as Survey,
+};

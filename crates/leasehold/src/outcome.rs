@@ -3,7 +3,7 @@
 use crate::error::Error;
 use leasehold_core::ClaimId;
 
-pub use leasehold_core::LostWhy;
+pub use leasehold_core::LossReason;
 
 /// The state of a hold, as its guard sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -56,7 +56,8 @@ pub enum Failure {
 }
 
 impl Failure {
-    #[allow(missing_docs, non_upper_case_globals)]
+    #[doc(hidden)]
+    #[allow(non_upper_case_globals)]
     #[deprecated = "renamed to Failure::GrantTooLate"]
     pub const Spent: Failure = Failure::GrantTooLate;
 }

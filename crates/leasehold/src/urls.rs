@@ -35,7 +35,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
 mod tests {
     use super::*;
     use crate::engine::{ClientInfo, EventSender};
-    use crate::world::World;
+    use crate::world::Runtime;
 
     /// A URL from a provider's console or another client, and its destination or part of its error.
     type UrlCase = (&'static str, Result<&'static str, &'static str>);
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn third_party_urls_resolve_or_explain_the_error() {
-        let world = World::with_thread("urls").unwrap();
+        let world = Runtime::with_thread("urls").unwrap();
         let (client_info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
         let context = Context { world, client: 1, about: client_info, events };
         for (url, expected) in DATABASE_URLS.iter().chain(OTHER_URLS) {

@@ -4,7 +4,7 @@
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Metrics;
-use leasehold::{Client, Error, LostWhy, Mutex, Observed, Observer, Renewal, ResourceName};
+use leasehold::{Client, Error, LockEvent, LossReason, Mutex, Observer, Renewal, ResourceName};
 use leasehold_testkit::child;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use prometheus_parse::{Scrape, Value};
@@ -229,7 +229,7 @@ async fn run_workload(number: usize, url: &str) -> String {
             .ttl(Duration::from_millis(400))
             .renew(Renewal::Off);
         let guard = fixed.acquire().await.unwrap();
-        assert_eq!(guard.lost().await, LostWhy::Ended);
+        assert_eq!(guard.lost().await, LossReason::Ended);
     }
     for i in 0..REVOKED {
         let guard = lock(&client, &format!("revoked:{i}"))
@@ -307,7 +307,7 @@ fn renewals_and_failures_are_counted_by_cause() {
         poll(&handle, |stats| stats.count("leasehold_renewals_total", &[]) >= 2).await;
         store.fail(Some(Error::unavailable("the store is loading")));
         assert!(short_lock("b").try_acquire().await.is_err());
-        assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LostWhy::Expired);
+        assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LossReason::Expired);
         store.fail(None);
         drop(guard);
         let stats = poll(&handle, |stats| {
@@ -494,16 +494,16 @@ fn totals_agree_under_faults() {
     });
 }
 
-/// Counts its events and panics on each. The flag is the value of `is_prompt`.
+/// Counts its events and panics on each. The flag is the value of `is_inline`.
 struct Panicking(AtomicUsize, bool);
 
 impl Observer for Panicking {
-    fn saw(&self, _: &Observed) {
+    fn on_event(&self, _: &LockEvent) {
         self.0.fetch_add(1, Ordering::SeqCst);
         panic!("this observer panics on purpose");
     }
 
-    fn is_prompt(&self) -> bool {
+    fn is_inline(&self) -> bool {
         self.1
     }
 }

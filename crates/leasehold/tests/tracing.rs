@@ -7,7 +7,7 @@
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Tracing;
-use leasehold::{Client, Error, LostWhy, Renewal};
+use leasehold::{Client, Error, LossReason, Renewal};
 use std::cell::RefCell;
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -133,7 +133,7 @@ async fn failed_renewal_is_a_warning_and_loss_is_an_error() {
     let guard =
         client.mutex("troubled").unwrap().ttl(Duration::from_millis(600)).acquire().await.unwrap();
     store.fail(Some(Error::unavailable("the store is loading")));
-    assert_eq!(guard.lost().await, LostWhy::Expired);
+    assert_eq!(guard.lost().await, LossReason::Expired);
     let lines = wait_for_events("troubled", "ERROR lost").await;
     assert!(lines.iter().any(|line| line.starts_with("WARN in doubt")), "{lines:#?}");
     let failed = lines.iter().find(|line| line.starts_with("WARN not renewed")).unwrap();

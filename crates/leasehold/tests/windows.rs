@@ -42,26 +42,26 @@ mod redis_store {
     use leasehold::conformance::{Pending, Store};
     use leasehold::engine::{Context, Engine};
     use leasehold::engines::redis::{RedisEngine, RedisOptions};
-    use leasehold::world::World;
+    use leasehold::world::Runtime;
     use std::sync::Arc;
 
     /// Opens an isolated store: a fresh prefix on the shared server.
     pub fn open() -> impl Store {
         Fixture {
             url: std::env::var("LEASEHOLD_TEST_REDIS_URL").expect("LEASEHOLD_TEST_REDIS_URL"),
-            prefix: format!("{:x}:", World::unique()),
-            world: World::with_thread("redis").unwrap(),
+            prefix: format!("{:x}:", Runtime::unique_id()),
+            world: Runtime::with_thread("redis").unwrap(),
         }
     }
 
     struct Fixture {
         url: String,
         prefix: String,
-        world: World,
+        world: Runtime,
     }
 
     impl Store for Fixture {
-        fn world(&self) -> &World {
+        fn world(&self) -> &Runtime {
             &self.world
         }
 

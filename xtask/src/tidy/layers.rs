@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const LAYERS: [(&str, &str); 2] = [
     (
         "crates/leasehold/src/",
-        "lib fuzzing urls simulation conformance diagnose blocking client lock driver observers \
-         engines finding fence engine outcome url net error weak_map world",
+        "lib compat fuzzing urls simulation conformance diagnose blocking client lock driver \
+         observers engines finding fence engine outcome url net error weak_map world",
     ),
     (
         "crates/leasehold-cli/src/",

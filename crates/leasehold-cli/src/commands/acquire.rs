@@ -64,7 +64,7 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
 
 async fn release(output: &AcquireOutput) -> Result<(), Fault> {
     let client = output.store.connect(None).await?;
-    client.claimed(&output.name, parse_claim(&output.claim)?)?.release().await?;
+    client.detached_hold(&output.name, parse_claim(&output.claim)?)?.release().await?;
     disconnect(client).await;
     Ok(())
 }

@@ -31,7 +31,7 @@ pub fn release(args: Release) -> Result<Code, Fault> {
 
 fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
     let (name, claim) = (&args.name, parse_claim(claim_id)?);
-    let releasing = async |client: &Client| client.claimed(name, claim)?.release().await;
+    let releasing = async |client: &Client| client.detached_hold(name, claim)?.release().await;
     let released = with_client(&args.store.to_options(), releasing)?;
     let taken_by = match released {
         Released::Taken { by: id } => id.map(|id| id.to_string()),

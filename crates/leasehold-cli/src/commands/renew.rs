@@ -8,7 +8,7 @@ use crate::output::released::NOT_HELD_REASON;
 use crate::output::stdout::print_as;
 use crate::output::view::millis;
 use crate::store::client::with_client;
-use leasehold::diagnose::text::humane;
+use leasehold::diagnose::text::format_duration;
 use leasehold::{ClaimId, Client, Error};
 use serde::Serialize;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
     let remaining =
         with_client(&args.store.to_options(), async |client| extend(client, &args, claim).await)?;
     let (status, text) = match remaining {
-        Some(remaining) => ("renewed", format!("renewed for {}\n", humane(remaining))),
+        Some(remaining) => ("renewed", format!("renewed for {}\n", format_duration(remaining))),
         None => ("lost", format!("lost ({NOT_HELD_REASON})\n")),
     };
     let lease_left_ms = remaining.map(millis);
@@ -41,7 +41,7 @@ async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<
     let before = client.inspect(&args.name).await?;
     let holder = latest_hold(&before, claim);
     let ttl = args.ttl.unwrap_or_else(|| recorded_ttl(holder));
-    let renewed = client.claimed(&args.name, claim)?.renew(ttl).await?;
+    let renewed = client.detached_hold(&args.name, claim)?.renew(ttl).await?;
     // The store never shortens a lease.
     let remaining = holder.and_then(|holder| holder.lease_left).unwrap_or_default();
     Ok(renewed.map(|_| remaining.max(ttl)))

@@ -82,7 +82,7 @@ async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
 async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, Error> {
     let mut holder = changes.next().await?;
     let lacks_metadata = |holder: &ClaimInfo| {
-        holder.foreign.is_none() && (holder.about.is_none() || holder.token.is_none())
+        holder.foreign.is_none() && (holder.client_info().is_none() || holder.token.is_none())
     };
     let await_metadata = async {
         while holder.as_ref().is_some_and(lacks_metadata) {

@@ -73,7 +73,7 @@ async fn release_all(
 }
 
 async fn release_claim(client: &Client, hold: &HeldLock, cooldown: Duration) -> Option<Released> {
-    let claimed = client.claimed(&hold.name, hold.claim.parse().ok()?).ok()?;
+    let claimed = client.detached_hold(&hold.name, hold.claim.parse().ok()?).ok()?;
     claimed.release_abandoned_retrying(cooldown, is_outage).await.ok()
 }
 

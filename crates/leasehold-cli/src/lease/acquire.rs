@@ -14,8 +14,8 @@ use crate::store::client::disconnect;
 use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use leasehold::{
-    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy, Inspection,
-    Instant, Notice, Observed, Observer, What,
+    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
+    Inspection, Instant, LockEvent, Notice, Observer,
 };
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -262,16 +262,18 @@ struct FailureObserver {
 }
 
 impl Observer for FailureObserver {
-    fn saw(&self, event: &Observed) {
-        match &event.what {
-            What::RequestFailed(error) if is_fatal(error) => {
+    fn on_event(&self, event: &LockEvent) {
+        match event.kind() {
+            EventKind::RequestFailed(error) if is_fatal(error) => {
                 // After the wait, the receiver is gone.
                 let _ = self.fatal.send(error.clone());
             }
-            What::RequestFailed(error) | What::RenewalFailed(error) => {
+            EventKind::RequestFailed(error) | EventKind::RenewalFailed(error) => {
                 self.outages.on_failure(error)
             }
-            What::Granted(_) | What::Renewed | What::Waiting { .. } => self.outages.on_reply(),
+            EventKind::Granted(_) | EventKind::Renewed | EventKind::Waiting { .. } => {
+                self.outages.on_reply()
+            }
             _ => {}
         }
     }
@@ -317,7 +319,7 @@ async fn report_wait<T>(
 /// Notifies monitors after `delay`, and until dropped, that this waiter is blocked, not a standby.
 async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
     sleep(delay).await;
-    let _posted = client.post(Notice::Blocked).await;
+    let _posted = client.publish_notice(Notice::Blocked).await;
     pending().await
 }
 
@@ -332,7 +334,7 @@ async fn post_nesting(client: &Client) -> Infallible {
         } else if posted.is_empty() && !runs.is_empty() {
             let inside = runs.iter().take(MAX_NOTICES).copied().map(Notice::Inside);
             for notice in inside.chain([Notice::Blocked]) {
-                posted.extend(client.post(notice).await.ok().flatten());
+                posted.extend(client.publish_notice(notice).await.ok().flatten());
             }
         }
         last_error = runs;
@@ -346,7 +348,7 @@ fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
     let this_process = ClientInfo::this_process(None);
     let is_own =
         |client: &ClientInfo| client.pid == this_process.pid && client.host == this_process.host;
-    let is_free = lock.holders.iter().all(|holder| holder.about.as_ref().is_some_and(is_own));
+    let is_free = lock.holders.iter().all(|holder| holder.client_info().is_some_and(is_own));
     match request.lock.durability() {
         Durability::Replicas(_) if is_free => "too few replicas have confirmed it".into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
@@ -361,7 +363,12 @@ async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     if outer_locks.is_empty() {
         return;
     }
-    sleep(HoldPolicy::with_ttl(request.lock.ttl()).beat().saturating_sub(WAIT_MESSAGE_DELAY)).await;
+    sleep(
+        HoldPolicy::with_ttl(request.lock.ttl())
+            .heartbeat_interval()
+            .saturating_sub(WAIT_MESSAGE_DELAY),
+    )
+    .await;
     let Ok(inspection) = client.inspect(name).await else { return };
     let mut claims = inspection.holders.iter().filter_map(|holder| Some(holder.claim?.to_string()));
     if claims.any(|claim| outer_locks.iter().any(|held| held.claim == claim)) {

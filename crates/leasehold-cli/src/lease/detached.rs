@@ -40,7 +40,7 @@ impl Resumption<'_> {
         // command still runs.
         let is_running = |holder: &ClaimInfo| {
             holder.state == ClaimState::Live
-                && holder.about.is_some()
+                && holder.client_info().is_some()
                 && !nested::is_outer_claim(claim)
         };
         if holder.is_some_and(is_running) {
@@ -48,7 +48,7 @@ impl Resumption<'_> {
             return Err(Fault::usage(format!("{name} {reason}")));
         }
         let ttl = ttl.unwrap_or_else(|| recorded_ttl(holder));
-        let Some(guard) = client.claimed(name, claim)?.resume(ttl).await? else {
+        let Some(guard) = client.detached_hold(name, claim)?.resume(ttl).await? else {
             let message =
                 format!("this claim does not hold {name}: the name is wrong, {NOT_HELD_REASON}");
             return Err(Fault { code: exit::LOST, message });
@@ -86,5 +86,5 @@ fn recorded_permits(holder: Option<&ClaimInfo>) -> Option<u32> {
 
 /// Returns the text before `--ttl`, and the TTL.
 fn recorded_options(holder: Option<&ClaimInfo>) -> Option<(&str, &str)> {
-    holder?.about.as_ref()?.program.strip_prefix(PROGRAM_PREFIX)?.split_once("--ttl ")
+    holder?.client_info()?.program.strip_prefix(PROGRAM_PREFIX)?.split_once("--ttl ")
 }

@@ -4,7 +4,7 @@ use crate::args::options::{LockOptions, Permits, Share};
 use crate::output::stderr::print_message;
 use crate::output::view::RW_LOCK_PERMITS;
 use leasehold::diagnose::text::quoted;
-use leasehold::{Client, Error, Lock, Observed, Observer, ResourceName, What};
+use leasehold::{Client, Error, EventKind, Lock, LockEvent, Observer, ResourceName};
 use std::collections::HashSet;
 use std::sync::Mutex;
 
@@ -37,8 +37,8 @@ pub struct CapacityWarning {
 }
 
 impl Observer for CapacityWarning {
-    fn saw(&self, event: &Observed) {
-        let What::Capacity { in_use, wanted } = event.what else { return };
+    fn on_event(&self, event: &LockEvent) {
+        let EventKind::Capacity { in_use, wanted } = *event.kind() else { return };
         if !self.reported.lock().is_ok_and(|mut reported| reported.insert(event.resource.clone())) {
             return;
         }

@@ -4,7 +4,7 @@ use super::nested::OuterRun;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use leasehold::{Guard, Instant, LostWhy};
+use leasehold::{Guard, Instant, LossReason};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
@@ -72,7 +72,7 @@ async fn guard_change(guard: &Guard, last_deadline: Instant) -> LeaseChange {
     tokio::select! {
         biased;
         reason = guard.lost() => LeaseChange::Lost(match reason {
-            LostWhy::Ended => "the TTL is over, and --no-renew or --max-hold ended its renewal".into(),
+            LossReason::Ended => "the TTL is over, and --no-renew or --max-hold ended its renewal".into(),
             other => other.to_string(),
         }),
         deadline = next_renewal(guard, last_deadline) => LeaseChange::Renewed(deadline),

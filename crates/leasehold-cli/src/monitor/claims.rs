@@ -90,7 +90,7 @@ impl TrackedClaim {
         };
         // Some stores report a token and a client a moment after the hold, so known ones are kept.
         claim.info.token = info.token.or(claim.info.token);
-        if claim.info.about.is_none() {
+        if claim.info.client_info().is_none() {
             claim.info.about.clone_from(&info.about);
         }
         claim.info.permits = info.permits;

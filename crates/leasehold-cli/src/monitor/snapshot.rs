@@ -1,6 +1,6 @@
 //! One poll of a store: a snapshot of all its locks, and how long the store took.
 
-use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, Survey, Usage};
+use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, StoreSnapshot, Usage};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -60,7 +60,7 @@ impl Snapshot {
 /// Takes a snapshot of all locks, with times from `clock`.
 ///
 /// # Errors
-/// Errors of [`Client::survey`].
+/// Errors of [`Client::snapshot`].
 pub async fn poll_store(
     client: &Client,
     clock: impl Fn() -> Duration,
@@ -69,7 +69,7 @@ pub async fn poll_store(
     loop {
         let start = clock();
         client.inspect(PROBE_NAME).await?;
-        let (requested, mut listing) = (clock(), pin!(client.survey()));
+        let (requested, mut listing) = (clock(), pin!(client.snapshot()));
         let result = loop {
             match timeout(PROGRESS_INTERVAL, &mut listing).await {
                 Ok(result) => break result,
@@ -80,7 +80,7 @@ pub async fn poll_store(
         // A long listing may time out on a healthy store, so the next probe decides.
         let is_slow = time.received - requested > SLOW_LISTING_DELAY;
         if !result.as_ref().is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable) {
-            let Survey { locks, notices, generation, usage, .. } = result?;
+            let StoreSnapshot { locks, notices, generation, usage, .. } = result?;
             let round_trip = requested - start;
             return Ok(Snapshot { time, round_trip, locks, notices, generation, usage });
         }

@@ -10,15 +10,15 @@ mod system;
 
 pub use system::*;
 
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use std::io;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{self, Builder};
 
 /// Creates a single-threaded runtime.
 ///
 /// # Errors
 /// Fails if too many files are open.
-pub fn new_runtime() -> io::Result<Runtime> {
-    World::check_files()?;
+pub fn new_runtime() -> io::Result<runtime::Runtime> {
+    Runtime::check_files()?;
     Builder::new_current_thread().enable_all().build()
 }

@@ -55,7 +55,7 @@ mod tests {
     fn errors_omit_internal_lock_names() {
         let message = |name: &str| {
             let name = ResourceName::new(name).unwrap();
-            Fault::from(Error::unavailable("it is down").about(&name)).message
+            Fault::from(Error::unavailable("it is down").with_resource(&name)).message
         };
         assert_eq!(message("leasehold:top"), "it is down");
         assert_eq!(message("leasehold-doctor:7"), "it is down");

@@ -1,7 +1,7 @@
 //! Formats holders and waiters as text and JSON.
 
 use crate::output::stderr::printable;
-use leasehold::diagnose::text::humane;
+use leasehold::diagnose::text::format_duration;
 use leasehold::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
 use serde::Serialize;
 use std::fmt::Write;
@@ -50,7 +50,7 @@ impl From<&Inspection> for LockView {
 
 impl From<&ClaimInfo> for ClaimView {
     fn from(info: &ClaimInfo) -> ClaimView {
-        let client = info.about.as_ref();
+        let client = info.client_info();
         ClaimView {
             claim: info.claim.map(|claim| claim.to_string()),
             foreign: info.foreign.clone(),
@@ -80,10 +80,11 @@ pub fn holder_text(lock: &Inspection) -> String {
     };
     let Some(holder) = lock.holders.first() else { return format!("just released{waiters}") };
     if holder.state == ClaimState::Cooldown {
-        let left = holder.lease_left.map_or("some time".into(), humane);
+        let left = holder.lease_left.map_or("some time".into(), format_duration);
         return format!("in cooldown for {left} more by --min-hold or --lock-delay{waiters}");
     }
-    let since = holder.since.map_or(String::new(), |since| format!(" for {}", humane(since)));
+    let since =
+        holder.since.map_or(String::new(), |since| format!(" for {}", format_duration(since)));
     let more = match lock.holders.len() {
         1 => String::new(),
         count => format!(" and {} more", count - 1),
@@ -131,7 +132,7 @@ pub fn summary_columns(lock: &Inspection) -> [String; 4] {
     [
         printable(lock.resource.as_str()),
         holder.map_or("-".into(), |holder| client_text(holder) + &more),
-        holder.and_then(|holder| holder.since).map_or("-".into(), humane),
+        holder.and_then(|holder| holder.since).map_or("-".into(), format_duration),
         holder.map_or("-".into(), lease_left_text),
     ]
 }
@@ -149,7 +150,7 @@ pub fn inspect_table(lock: &Inspection) -> String {
         rows.push([
             role.into(),
             client_text(info),
-            info.since.map_or("-".into(), humane),
+            info.since.map_or("-".into(), format_duration),
             lease_left_text(info),
             info.token.map_or("-".into(), |token| token.to_string()),
             info.claim.map_or("-".into(), |claim| claim.to_string()),
@@ -189,7 +190,9 @@ fn lease_text(holder: &ClaimInfo) -> String {
     if holder.state == ClaimState::Unreachable {
         return "according to its client".into();
     }
-    let Some(left) = holder.lease_left.map(humane) else { return "without an expiry".into() };
+    let Some(left) = holder.lease_left.map(format_duration) else {
+        return "without an expiry".into();
+    };
     match holder.state {
         _ if holder.foreign.is_some() => format!("{left} left"),
         ClaimState::Live => "renewed until it is released".into(),
@@ -205,7 +208,7 @@ fn lease_left_text(info: &ClaimInfo) -> String {
     if info.state == ClaimState::Unreachable {
         return "unknown".into();
     }
-    info.lease_left.map_or("no expiry".into(), humane)
+    info.lease_left.map_or("no expiry".into(), format_duration)
 }
 
 /// Returns aligned columns, two spaces apart, without trailing spaces.

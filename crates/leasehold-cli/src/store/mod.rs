@@ -12,7 +12,9 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
 use leasehold::url::{Scheme, Url, clean_url};
-use leasehold::{Client, ClientBuilder, Credentials, Error, Fallback, Observed, Observer, What};
+use leasehold::{
+    Client, ClientBuilder, Credentials, Error, EventKind, Fallback, LockEvent, Observer,
+};
 use std::fs;
 use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -271,8 +273,8 @@ pub fn stable_hash(text: &str) -> String {
 struct UnprotectedWarning;
 
 impl Observer for UnprotectedWarning {
-    fn saw(&self, event: &Observed) {
-        if matches!(event.what, What::Unprotected) {
+    fn on_event(&self, event: &LockEvent) {
+        if matches!(event.kind(), EventKind::Unprotected) {
             print_message(format_args!(
                 "warning: the store is down, so {} excludes no other process (--fallback local-unsafe)",
                 event.resource

@@ -3,7 +3,7 @@
 use crate::os::now;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use leasehold::{ClaimId, Client, Guard, Instant, LostWhy, Notice};
+use leasehold::{ClaimId, Client, Guard, Instant, LossReason, Notice};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
@@ -56,18 +56,19 @@ pub fn for_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> 
 
 /// If the store lost some of the locks or an operator revoked them, the others are released as
 /// usual. Otherwise all count as expired. A revocation posts its own notice.
-fn loss_notices(states: &[(ClaimId, Option<LostWhy>)]) -> Vec<Notice> {
-    let were_taken =
-        states.iter().any(|(_, loss)| matches!(loss, Some(LostWhy::Store | LostWhy::Revoked)));
+fn loss_notices(states: &[(ClaimId, Option<LossReason>)]) -> Vec<Notice> {
+    let were_taken = states
+        .iter()
+        .any(|(_, loss)| matches!(loss, Some(LossReason::Store | LossReason::Revoked)));
     let lost =
-        states.iter().filter(|(_, loss)| loss.map_or(!were_taken, |it| it != LostWhy::Revoked));
+        states.iter().filter(|(_, loss)| loss.map_or(!were_taken, |it| it != LossReason::Revoked));
     lost.map(|(claim, _)| Notice::Lost(*claim)).collect()
 }
 
 /// Posts the notices. Errors are ignored, since no lock depends on a notice.
 pub async fn post(client: &Client, notices: Vec<Notice>) {
     let posts = notices.into_iter().take(MAX_NOTICES).map(async |notice| {
-        if let Ok(Some(guard)) = client.post(notice).await {
+        if let Ok(Some(guard)) = client.publish_notice(notice).await {
             let _ = guard.release().await;
         }
     });
@@ -92,8 +93,8 @@ mod tests {
         let notices_after = |loss| loss_notices(&[(one, loss), (two, None)]);
 
         assert_eq!(notices_after(None), [one, two].map(Notice::Lost));
-        assert_eq!(notices_after(Some(LostWhy::Ended)), [one, two].map(Notice::Lost));
-        assert_eq!(notices_after(Some(LostWhy::Store)), [Notice::Lost(one)]);
-        assert_eq!(notices_after(Some(LostWhy::Revoked)), []);
+        assert_eq!(notices_after(Some(LossReason::Ended)), [one, two].map(Notice::Lost));
+        assert_eq!(notices_after(Some(LossReason::Store)), [Notice::Lost(one)]);
+        assert_eq!(notices_after(Some(LossReason::Revoked)), []);
     }
 }

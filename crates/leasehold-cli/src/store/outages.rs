@@ -70,12 +70,15 @@ mod tests {
 
     #[test]
     fn outage_message_has_address_and_root_cause() {
-        let timed_out = Error::unavailable("the store did not answer in time").maybe_done();
+        let timed_out =
+            Error::unavailable("the store did not answer in time").with_unknown_outcome();
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
-        let refused = Error::unavailable("no connection to h:1").on("redis").caused_by(refused);
-        let loading = Error::unavailable("the server is loading its data").on("redis");
+        let refused =
+            Error::unavailable("no connection to h:1").with_engine("redis").caused_by(refused);
+        let loading = Error::unavailable("the server is loading its data").with_engine("redis");
         let reply = Error::unavailable("Column 'a' cannot be null");
-        let read_only = Error::unavailable("its read_only is on").on("mysql").caused_by(reply);
+        let read_only =
+            Error::unavailable("its read_only is on").with_engine("mysql").caused_by(reply);
 
         let messages = [timed_out, refused, loading, read_only]
             .map(|error| outage_message("Redis at h:1", &error));

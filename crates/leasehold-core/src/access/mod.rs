@@ -23,6 +23,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+#[doc(hidden)]
+pub use AccessOperation as AccessWish;
+
 /// One of the two stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WhichStore {
@@ -42,7 +45,7 @@ pub struct AccessRequest {
     /// The name of the client's first store. Clients with different names form separate groups.
     pub first: Arc<str>,
     /// The requested change.
-    pub wish: AccessWish,
+    pub wish: AccessOperation,
     /// How long an access lease lasts.
     pub span: Duration,
     /// Changes when the database fails over. Empty if the database cannot report that.
@@ -51,7 +54,7 @@ pub struct AccessRequest {
 
 /// A change that a process requests from the access record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum AccessWish {
+pub enum AccessOperation {
     /// Requests an access lease for `store`, and ends the client's previous one. With `either`, the
     /// client also accepts the other store if other clients use it.
     Join {
@@ -141,18 +144,18 @@ impl AccessRecord {
         if own_index.is_none_or(|at| self.clients[at].number < request.number) {
             self.detect_failover(now, request);
             match request.wish {
-                AccessWish::Join { store, either } => {
+                AccessOperation::Join { store, either } => {
                     own_index.map(|at| self.clients.swap_remove(at));
                     if now >= self.closed_until && self.try_admit(request, store, either) {
                         self.add_lease(now, request);
                     }
                 }
-                AccessWish::Renew { epoch } if epoch == self.epoch => {
+                AccessOperation::Renew { epoch } if epoch == self.epoch => {
                     own_index.map(|at| self.clients.swap_remove(at));
                     self.add_lease(now, request);
                 }
-                AccessWish::Leave => drop(own_index.map(|at| self.clients.swap_remove(at))),
-                AccessWish::Renew { .. } | AccessWish::Look => {}
+                AccessOperation::Leave => drop(own_index.map(|at| self.clients.swap_remove(at))),
+                AccessOperation::Renew { .. } | AccessOperation::Look => {}
             }
         }
         let own_entry = self.clients.iter().find(|entry| entry.client == request.client);
@@ -251,8 +254,8 @@ impl AccessLease {
 
     /// Records that a request is sent now, and returns its number. Joining or leaving ends the
     /// access lease, so do either only after all holds of the process have ended.
-    pub fn send(&mut self, now: Instant, operation: AccessWish) -> u64 {
-        if !matches!(operation, AccessWish::Renew { .. } | AccessWish::Look) {
+    pub fn send(&mut self, now: Instant, operation: AccessOperation) -> u64 {
+        if !matches!(operation, AccessOperation::Renew { .. } | AccessOperation::Look) {
             self.access = None;
         }
         self.last_request += 1;
@@ -262,7 +265,7 @@ impl AccessLease {
 
     /// Handles the reply to request `number`, unless a later request was sent since.
     // Safe: the database started to count the lease's duration after the request was sent.
-    pub fn answered(
+    pub fn on_reply(
         &mut self,
         number: u64,
         reply: &AccessReply,

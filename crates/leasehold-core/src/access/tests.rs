@@ -138,12 +138,12 @@ impl SearchState {
         let may_leave = process.hold.is_none() || variant == Variant::LeaveWhileHolding;
         let mut operations = Vec::new();
         if may_leave && variant != Variant::NoAccessLeases {
-            operations.push(AccessWish::Join { store: WhichStore::First, either: true });
-            operations.push(AccessWish::Join { store: WhichStore::Second, either: false });
-            operations.extend(process.lease.access(NOW).map(|_| AccessWish::Leave));
+            operations.push(AccessOperation::Join { store: WhichStore::First, either: true });
+            operations.push(AccessOperation::Join { store: WhichStore::Second, either: false });
+            operations.extend(process.lease.access(NOW).map(|_| AccessOperation::Leave));
         }
         operations.extend(
-            process.lease.access(NOW).map(|access| AccessWish::Renew { epoch: access.epoch }),
+            process.lease.access(NOW).map(|access| AccessOperation::Renew { epoch: access.epoch }),
         );
         for operation in operations {
             let mut state = self.clone();
@@ -184,7 +184,7 @@ impl SearchState {
                 if variant == Variant::CountFromReply {
                     process.lease.sent_at = Some(NOW);
                 }
-                process.lease.answered(*number, reply, (TIMING, ACCESS_TTL));
+                process.lease.on_reply(*number, reply, (TIMING, ACCESS_TTL));
             }));
         }
     }
@@ -354,7 +354,7 @@ fn every_weakened_protocol_is_caught() {
     }
 }
 
-fn request(number: u64, client: u64, operation: AccessWish) -> AccessRequest {
+fn request(number: u64, client: u64, operation: AccessOperation) -> AccessRequest {
     AccessRequest {
         client,
         number,
@@ -365,8 +365,8 @@ fn request(number: u64, client: u64, operation: AccessWish) -> AccessRequest {
     }
 }
 
-fn join(store: WhichStore) -> AccessWish {
-    AccessWish::Join { store, either: false }
+fn join(store: WhichStore) -> AccessOperation {
+    AccessOperation::Join { store, either: false }
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn locks_stay_in_database_after_last_change() {
 fn out_of_order_request_is_ignored() {
     let mut record = AccessRecord::default();
     assert!(record.apply(NOW, &request(2, 1, join(WhichStore::Second))).granted);
-    for late in [join(WhichStore::First), AccessWish::Leave] {
+    for late in [join(WhichStore::First), AccessOperation::Leave] {
         assert!(!record.apply(NOW, &request(1, 1, late)).granted);
     }
     let other = record.apply(NOW, &request(1, 2, join(WhichStore::First)));
@@ -412,7 +412,7 @@ fn database_failover_blocks_joins_until_leases_expire() {
     let mut record = AccessRecord::read(&text, NOW).unwrap();
     let mut grants =
         |ticks: u32, next| record.apply(NOW + TICK_DURATION * ticks, &failed_over(next)).granted;
-    assert!(grants(1, request(2, 1, AccessWish::Renew { epoch: 1 })));
+    assert!(grants(1, request(2, 1, AccessOperation::Renew { epoch: 1 })));
     assert!(!grants(59, request(2, 2, join(WhichStore::First))));
     assert!(grants(60, request(3, 2, join(WhichStore::First))));
 }
@@ -422,7 +422,8 @@ fn read_applies_appended_requests() {
     let mut record = AccessRecord::default();
     record.apply(NOW, &request(1, 1, join(WhichStore::Second)));
     let mut text = record.write(NOW);
-    let operations = [join(WhichStore::Second), AccessWish::Renew { epoch: 2 }, AccessWish::Leave];
+    let operations =
+        [join(WhichStore::Second), AccessOperation::Renew { epoch: 2 }, AccessOperation::Leave];
     for (number, operation) in (1..).zip(operations) {
         let request = request(number, 2, operation);
         text += &alloc::format!("+{} {}", number * 1_000_000, request.line());

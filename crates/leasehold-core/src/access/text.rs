@@ -10,7 +10,7 @@
 //! Times are microseconds from the time of the write. The last line is a request that was appended
 //! `OFFSET` later, which a reader executes. Readers skip unknown lines and extra fields.
 
-use super::{AccessRecord, AccessRequest, AccessWish, LeaseEntry, NEVER_CLOSED, WhichStore};
+use super::{AccessOperation, AccessRecord, AccessRequest, LeaseEntry, NEVER_CLOSED, WhichStore};
 use crate::table::TextError;
 use crate::time::Instant;
 use alloc::format;
@@ -100,11 +100,11 @@ impl AccessRequest {
     /// Encodes this request as a line to append to the record's text, after `+OFFSET `.
     pub fn line(&self) -> String {
         let operation = match self.wish {
-            AccessWish::Join { store, either: false } => format!("{}", to_digit(store)),
-            AccessWish::Join { store, either: true } => format!("{}?", to_digit(store)),
-            AccessWish::Renew { epoch } => format!("r{epoch}"),
-            AccessWish::Leave => "leave".into(),
-            AccessWish::Look => "look".into(),
+            AccessOperation::Join { store, either: false } => format!("{}", to_digit(store)),
+            AccessOperation::Join { store, either: true } => format!("{}?", to_digit(store)),
+            AccessOperation::Renew { epoch } => format!("r{epoch}"),
+            AccessOperation::Leave => "leave".into(),
+            AccessOperation::Look => "look".into(),
         };
         format!(
             "{} {} {} {operation} {} {}\n",
@@ -122,13 +122,14 @@ fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest,
     let field = fields.next().ok_or(TextError::Malformed)?;
     let operation = match field.strip_prefix('r') {
         Some(epoch) => {
-            AccessWish::Renew { epoch: epoch.parse().map_err(|_| TextError::Malformed)? }
+            AccessOperation::Renew { epoch: epoch.parse().map_err(|_| TextError::Malformed)? }
         }
-        None if field == "leave" => AccessWish::Leave,
-        None if field == "look" => AccessWish::Look,
-        None => {
-            AccessWish::Join { store: parse_store(field.get(..1))?, either: field.ends_with('?') }
-        }
+        None if field == "leave" => AccessOperation::Leave,
+        None if field == "look" => AccessOperation::Look,
+        None => AccessOperation::Join {
+            store: parse_store(field.get(..1))?,
+            either: field.ends_with('?'),
+        },
     };
     Ok(AccessRequest {
         client,

@@ -3,7 +3,7 @@
 use super::hold::Lease;
 use super::parts::Call;
 use super::release::Releasing;
-use super::{Event, Failed, Holder, LostWhy, Phase, RequestError, Verb, Wait};
+use super::{Event, Failed, Holder, LossReason, Phase, RequestError, Verb, Wait};
 use crate::claim::ReqNo;
 use crate::request::{Blocker, ClaimOptions, ClaimReply, Grant, LeaseSpan};
 use crate::time::Instant;
@@ -149,7 +149,7 @@ impl<E: RequestError> Holder<E> {
             Phase::Acquiring(state) => {
                 state.revoked_request = self.calls.claim.as_ref().map(|call| call.no)
             }
-            _ => self.mark_lost(now, LostWhy::Revoked),
+            _ => self.mark_lost(now, LossReason::Revoked),
         }
     }
 
@@ -196,7 +196,7 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn on_queued(&mut self, now: Instant, call: Call, blocker: Blocker) {
-        let heartbeat = self.params.policy.beat();
+        let heartbeat = self.params.policy.heartbeat_interval();
         // Jitter only upwards, so a waiter sends less than one request per interval. Its queue
         // entry lives 3 intervals: at least 1.9 are then left, or 0.8 after a lost heartbeat.
         let delay = self.jitter.lengthen(heartbeat);
@@ -230,7 +230,7 @@ impl<E: RequestError> Holder<E> {
     fn on_claim_error(&mut self, now: Instant, error: E) {
         let delay = match &self.phase {
             Phase::Acquiring(state) => {
-                self.jitter.backoff(state.failures, self.params.policy.beat())
+                self.jitter.backoff(state.failures, self.params.policy.heartbeat_interval())
             }
             _ => return,
         };

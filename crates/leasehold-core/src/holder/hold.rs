@@ -2,7 +2,7 @@
 
 use super::parts::{Call, Jitter, SpareTokens};
 use super::release::Releasing;
-use super::{Event, Failed, Holder, LostWhy, Phase, RequestError, Start, Verb};
+use super::{Event, Failed, Holder, LossReason, Phase, RequestError, Start, Verb};
 use crate::policy::Renewal;
 use crate::request::{Block, Grant, LeaseSpan, RenewReply, Renewed};
 use crate::time::Instant;
@@ -188,7 +188,7 @@ impl<E: RequestError> Holder<E> {
                     self.on_renewed(now, call, lease);
                 }
             }
-            Ok(RenewReply::Lost) => self.mark_lost(now, LostWhy::Store),
+            Ok(RenewReply::Lost) => self.mark_lost(now, LossReason::Store),
             Err(error) => self.on_renew_error(now, error),
         }
     }
@@ -225,7 +225,7 @@ impl<E: RequestError> Holder<E> {
             hold.next_renew = Some(now);
         } else {
             // The store reserved no token. A new claim gets one, or the reason why not.
-            self.mark_lost(now, LostWhy::Store);
+            self.mark_lost(now, LossReason::Store);
         }
     }
 
@@ -300,7 +300,7 @@ impl<E: RequestError> Holder<E> {
 
     fn on_renew_error(&mut self, now: Instant, error: E) {
         let Phase::Held(hold) = &mut self.phase else { return };
-        let delay = self.jitter.backoff(hold.failures, self.params.policy.beat() / 2);
+        let delay = self.jitter.backoff(hold.failures, self.params.policy.heartbeat_interval() / 2);
         hold.failures += 1;
         hold.next_renew = hold.within_max_hold(&self.params, now + delay);
         self.events.push_back(Event::RenewalFailed(error.clone()));
@@ -311,7 +311,7 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// Ends the hold without a release. The loss is final, and is reported once.
-    pub(super) fn mark_lost(&mut self, now: Instant, reason: LostWhy) {
+    pub(super) fn mark_lost(&mut self, now: Instant, reason: LossReason) {
         let Phase::Held(hold) = &self.phase else { return };
         if !hold.is_reported {
             // No task knows of this grant yet, so none has lost a lock: only the attempt failed.
@@ -321,7 +321,7 @@ impl<E: RequestError> Holder<E> {
         }
         self.events.push_back(Event::Lost(reason));
         self.phase =
-            Phase::Lost { is_expired: matches!(reason, LostWhy::Ended | LostWhy::Expired) };
+            Phase::Lost { is_expired: matches!(reason, LossReason::Ended | LossReason::Expired) };
     }
 
     pub(super) fn detach(&mut self, now: Instant) {

@@ -29,7 +29,7 @@ mod release;
 #[cfg(test)]
 mod tests;
 
-use crate::claim::{ClaimId, ReqNo, Want};
+use crate::claim::{ClaimId, PermitRequest, ReqNo};
 use crate::lease::Timing;
 use crate::policy::{Durability, HoldPolicy, Renewal};
 use crate::request::{
@@ -70,7 +70,7 @@ pub struct Start {
     /// The id of this attempt, never used before.
     pub claim: ClaimId,
     /// The requested permits.
-    pub want: Want,
+    pub want: PermitRequest,
     /// The policy of the hold.
     pub policy: HoldPolicy,
     /// How deadlines are computed.
@@ -168,7 +168,7 @@ pub enum Event<E> {
     /// Less than a third of the lease is left, and no renewal has succeeded. It may still recover.
     InDoubt,
     /// The hold ended without a release. This is final.
-    Lost(LostWhy),
+    Lost(LossReason),
     /// A renewal succeeded while the hold was in doubt.
     Recovered,
     /// The result of the requested release.
@@ -197,7 +197,7 @@ pub enum Failed<E> {
 /// Why a hold ended without a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum LostWhy {
+pub enum LossReason {
     /// The lease expired as planned: it was a fixed lease, or `max_hold` was reached.
     Ended,
     /// No renewal succeeded before the deadline.
@@ -208,13 +208,13 @@ pub enum LostWhy {
     Store,
 }
 
-impl fmt::Display for LostWhy {
+impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            LostWhy::Ended => "the lease ran out, as its policy says",
-            LostWhy::Expired => "no renewal came through before the deadline",
-            LostWhy::Revoked => "an operator revoked it",
-            LostWhy::Store => "the store no longer has it",
+            LossReason::Ended => "the lease ran out, as its policy says",
+            LossReason::Expired => "no renewal came through before the deadline",
+            LossReason::Revoked => "an operator revoked it",
+            LossReason::Store => "the store no longer has it",
         })
     }
 }
@@ -368,7 +368,7 @@ impl<E: RequestError> Holder<E> {
             ttl: policy.ttl,
             lock_delay: policy.lock_delay,
             place_life: policy.place_life(),
-            place_margin: policy.beat(),
+            place_margin: policy.heartbeat_interval(),
         }
     }
 
@@ -439,7 +439,7 @@ impl<E: RequestError> Holder<E> {
         if let Phase::Held(hold) = &self.phase
             && now >= hold.deadline
         {
-            let reason = if hold.is_renewing() { LostWhy::Expired } else { LostWhy::Ended };
+            let reason = if hold.is_renewing() { LossReason::Expired } else { LossReason::Ended };
             self.mark_lost(now, reason);
         }
         self.time_out_calls(now);
@@ -524,7 +524,7 @@ impl<E: RequestError> Holder<E> {
 
     /// Usually one heartbeat interval, and less for a release that only confirms a loss.
     fn request_timeout(&self, verb: Verb) -> Duration {
-        let heartbeat = self.params.policy.beat();
+        let heartbeat = self.params.policy.heartbeat_interval();
         match (&self.phase, verb) {
             (Phase::Releasing(releasing), Verb::Release { .. }) if releasing.expired => {
                 heartbeat.min(Duration::from_millis(250))

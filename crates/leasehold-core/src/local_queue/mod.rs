@@ -29,8 +29,8 @@
 mod tests;
 mod waiters;
 
-use crate::claim::{ClaimId, Want};
-use crate::holder::{self, Failed, Holder, Input, LostWhy, Request, RequestError, Start, Wait};
+use crate::claim::{ClaimId, PermitRequest};
+use crate::holder::{self, Failed, Holder, Input, LossReason, Request, RequestError, Start, Wait};
 use crate::lease::Timing;
 use crate::policy::HoldPolicy;
 use crate::request::Blocker;
@@ -52,7 +52,7 @@ const MAX_HAND_OFFS: u32 = 16;
 #[derive(Clone, Copy, Debug)]
 pub struct QueueOptions {
     /// The requested permits.
-    pub want: Want,
+    pub want: PermitRequest,
     /// The policy of each hold.
     pub policy: HoldPolicy,
     /// How deadlines are computed.
@@ -206,7 +206,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Releases the current task's hold. `used` is false if the task never learnt of the grant.
     ///
     /// Returns true if the lock went to the next task, so that no reply from the store will follow.
-    pub fn give_back(&mut self, now: Instant, claim: ClaimId, used: bool) -> bool {
+    pub fn release(&mut self, now: Instant, claim: ClaimId, used: bool) -> bool {
         self.handle(now, claim, Input::Tick);
         if let Some(tenure) = self.continue_tenure(now, claim, used) {
             self.stage = Stage::Waiting(claim, Some(tenure));
@@ -265,7 +265,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                 holder::Event::Granted(token) => granted = Some(token),
                 holder::Event::Failed(reason) => failed = Some(reason),
                 event => {
-                    expired |= matches!(event, holder::Event::Lost(LostWhy::Expired));
+                    expired |= matches!(event, holder::Event::Lost(LossReason::Expired));
                     self.events.push_back(QueueEvent::Claim(claim, event));
                 }
             }

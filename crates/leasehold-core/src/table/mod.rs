@@ -8,7 +8,7 @@ mod record;
 mod tests;
 mod text;
 
-use crate::claim::{ClaimId, Want};
+use crate::claim::{ClaimId, PermitRequest};
 use crate::holder::Reply;
 use crate::name::ResourceName;
 use crate::request::{
@@ -22,8 +22,11 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
-pub use record::{HoldEntry, LeaseId, Place, Record};
+pub use record::{HoldEntry, LeaseId, QueueEntry, Record};
 pub use text::TextError;
+
+#[doc(hidden)]
+pub use QueueEntry as Place;
 
 /// The holders and waiters of all resources of one store.
 ///
@@ -33,7 +36,7 @@ pub use text::TextError;
 /// holders and waiters is deleted immediately.
 ///
 /// Claims may disagree about the capacity. While a resource is in use, its current capacity applies
-/// ([`Want::permits_of`]), and an exclusive claim waits for all of it. A semaphore never shares the
+/// ([`PermitRequest::permits_of`]), and an exclusive claim waits for all of it. A semaphore never shares the
 /// permits of a read-write lock: its claim waits for all of them, and sets its own capacity once no
 /// claim holds.
 #[derive(Debug, Default)]
@@ -48,7 +51,7 @@ pub struct RecordRequest {
     /// The claim that sent the request.
     pub claim: ClaimId,
     /// The permits that the claim requests or keeps.
-    pub want: Want,
+    pub want: PermitRequest,
     /// The terms of its lease.
     pub terms: LeaseTerms,
     /// What to do.
@@ -101,7 +104,7 @@ pub struct ClaimRequest {
     /// The id of the attempt.
     pub claim: ClaimId,
     /// The requested permits.
-    pub want: Want,
+    pub want: PermitRequest,
     /// The terms of its lease.
     pub terms: LeaseTerms,
     /// The options of the request.
@@ -115,7 +118,7 @@ pub struct RenewRequest {
     pub claim: ClaimId,
     /// The permits to keep. Fewer than the claim holds are a downgrade, and more are ignored. An
     /// exclusive request keeps all permits, whatever the capacity in use.
-    pub want: Want,
+    pub want: PermitRequest,
     /// The terms of its lease.
     pub terms: LeaseTerms,
     /// True if the hold is to outlive its client.
@@ -177,8 +180,15 @@ pub struct ClaimView {
     pub since: Duration,
     /// The time until its entry expires.
     pub left: Duration,
-    /// Its state.
+    #[doc(hidden)]
     pub standing: HoldState,
+}
+
+impl ClaimView {
+    /// Its state.
+    pub fn state(&self) -> HoldState {
+        self.standing
+    }
 }
 
 /// The state of a holder or waiter.
@@ -269,7 +279,7 @@ impl Table {
     }
 
     /// As [`Record::other_capacity`].
-    pub fn other_capacity(&self, resource: &ResourceName, want: Want) -> Option<u32> {
+    pub fn other_capacity(&self, resource: &ResourceName, want: PermitRequest) -> Option<u32> {
         self.records.get(resource)?.other_capacity(want)
     }
 
@@ -278,9 +288,13 @@ impl Table {
         self.records.get(resource)?.permits()
     }
 
-    /// As [`Record::to_ask_again`].
-    pub fn to_ask_again(&self, resource: &ResourceName, operation: Operation) -> Option<ClaimId> {
-        self.records.get(resource)?.to_ask_again(operation)
+    /// As [`Record::waiter_to_notify`].
+    pub fn waiter_to_notify(
+        &self,
+        resource: &ResourceName,
+        operation: Operation,
+    ) -> Option<ClaimId> {
+        self.records.get(resource)?.waiter_to_notify(operation)
     }
 
     /// Expires a resource's leases and cooldowns now, starting any `lock_delay`, and settles it.

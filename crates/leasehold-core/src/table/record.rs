@@ -4,7 +4,7 @@ use super::{
     ClaimRequest, ClaimView, HoldState, Outcome, RecordReply, RecordRequest, RenewRequest, Tokens,
     View,
 };
-use crate::claim::{ClaimId, ReqNo, Want};
+use crate::claim::{ClaimId, PermitRequest, ReqNo};
 use crate::request::{
     Blocker, ClaimReply, Grant, LeaseSpan, Operation, ReleaseMode, ReleaseReply, RenewReply,
     Renewed,
@@ -23,7 +23,7 @@ pub struct Record {
     /// The holds, in the order of their grants.
     pub holds: Vec<HoldEntry>,
     /// The queue, in arrival order.
-    pub places: Vec<Place>,
+    pub places: Vec<QueueEntry>,
 }
 
 /// A hold in a record.
@@ -41,7 +41,7 @@ pub struct HoldEntry {
     pub lease_end: Instant,
     /// How long the entry stays after its lease has expired.
     pub lock_delay: Duration,
-    /// Its state.
+    #[doc(hidden)]
     pub standing: HoldState,
     /// How often `lease_end` has changed: see [`Record::leases`].
     pub changes: u32,
@@ -60,15 +60,15 @@ pub struct LeaseId {
 
 /// A waiter in a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct QueueEntry {
     /// The claim that waits.
     pub claim: ClaimId,
     /// How many permits it will get out of the capacity in use.
     pub permits: u32,
     /// The *note*: the claim's original request, kept while another kind of lock is in use (a
-    /// mutex, or as in [`Want::is_other_kind`]). Earlier versions may drop the note, and the
+    /// mutex, or as in [`PermitRequest::is_other_kind`]). Earlier versions may drop the note, and the
     /// claim's next request restores it.
-    pub asked: Option<Want>,
+    pub asked: Option<PermitRequest>,
     /// The number of the claim's latest request.
     pub no: ReqNo,
     /// When the claim joined the queue.
@@ -136,7 +136,7 @@ impl Record {
 
     /// The capacity in use, if a non-exclusive request specifies a different one. A mutex's
     /// capacity is not reported, because other claims simply wait until the mutex is gone.
-    pub fn other_capacity(&self, want: Want) -> Option<u32> {
+    pub fn other_capacity(&self, want: PermitRequest) -> Option<u32> {
         let differs = self.capacity != want.capacity() && !want.is_exclusive();
         (differs && self.capacity > 1 && !self.is_idle()).then_some(self.capacity)
     }
@@ -154,13 +154,13 @@ impl Record {
 
     /// How many released holds are in cooldown.
     pub fn cooldowns(&self) -> usize {
-        self.holds.iter().filter(|hold| hold.standing == HoldState::Cooldown).count()
+        self.holds.iter().filter(|hold| hold.state() == HoldState::Cooldown).count()
     }
 
     /// The waiter that must be notified to retry after this operation. A release with a cooldown
     /// keeps its permits, so no grant notifies a waiter. For the n-th hold in cooldown this is the
     /// n-th waiter, so that one waiter retries at the end of each cooldown.
-    pub fn to_ask_again(&self, operation: Operation) -> Option<ClaimId> {
+    pub fn waiter_to_notify(&self, operation: Operation) -> Option<ClaimId> {
         let Operation::Release(ReleaseMode::Own { keep }) = operation else { return None };
         let index = self.cooldowns().checked_sub(1).filter(|_| !keep.is_zero())?;
         Some(self.places.get(index)?.claim)
@@ -168,19 +168,22 @@ impl Record {
 
     /// True if a waiter's [appended line](Record::place_line) contains all that other clients need.
     /// Otherwise its request needs a full write of the record.
-    pub fn knows_waiter(&self, claim: ClaimId, want: Want) -> bool {
+    pub fn knows_waiter(&self, claim: ClaimId, want: PermitRequest) -> bool {
         let entry = self.places.iter().find(|entry| entry.claim == claim);
-        let is_complete = |entry: &Place| entry.asked.is_some() || !self.is_mixed();
+        let is_complete = |entry: &QueueEntry| entry.asked.is_some() || !self.is_mixed();
         self.capacity == want.capacity() && entry.is_some_and(is_complete)
     }
 
-    /// Returns a predicate for the entries whose [note](Place::asked) must be hidden from earlier
+    /// Returns a predicate for the entries whose [note](QueueEntry::asked) must be hidden from earlier
     /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
-    pub fn hides_note(&self) -> impl Fn(&Place) -> bool + use<> {
-        let is_rw =
-            |entry: &Place| entry.asked.is_some_and(|asked| asked.capacity() == Want::READERS);
-        let has_rw = self.capacity == Want::READERS || self.places.iter().any(is_rw);
-        move |entry| has_rw && entry.asked.is_some_and(|asked| asked.is_other_kind(Want::READERS))
+    pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
+        let is_rw = |entry: &QueueEntry| {
+            entry.asked.is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
+        };
+        let has_rw = self.capacity == PermitRequest::READERS || self.places.iter().any(is_rw);
+        move |entry| {
+            has_rw && entry.asked.is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
+        }
     }
 
     /// As [`Table::claim`](super::Table::claim).
@@ -293,13 +296,13 @@ impl Record {
         let before = self.capacity;
         // A mutex stays a mutex: clients that only know mutexes treat one permit as the whole lock.
         // A read-write lock is fixed too: all clients assume the same capacity.
-        let is_fixed = |capacity: u32| capacity < 2 || capacity == Want::READERS;
+        let is_fixed = |capacity: u32| capacity < 2 || capacity == PermitRequest::READERS;
         if self.is_idle() || is_fixed(before) || is_fixed(capacity) {
             return Outcome::new(None, self.promote(now, tokens, None));
         }
         let permits = self.holds.iter_mut().map(|hold| &mut hold.permits);
         for permits in permits.chain(self.places.iter_mut().map(|entry| &mut entry.permits)) {
-            *permits = Want::new(*permits, before)
+            *permits = PermitRequest::new(*permits, before)
                 .map_or(capacity, |request| request.permits_of(capacity));
         }
         self.capacity = capacity;
@@ -339,7 +342,7 @@ impl Record {
             1 => want.capacity() > 1 || self.is_mixed(),
             capacity => want.is_other_kind(capacity),
         };
-        let new = Place {
+        let new = QueueEntry {
             claim,
             permits: want.permits_of(self.capacity),
             asked: needs_note.then_some(want),
@@ -362,7 +365,7 @@ impl Record {
 
     /// Once no claim holds, the next waiter determines the kind of lock and its capacity. Waiters
     /// of the previous kind then get a note.
-    fn adopt_next_capacity(&mut self, is_eligible: impl Fn(&Place) -> bool) {
+    fn adopt_next_capacity(&mut self, is_eligible: impl Fn(&QueueEntry) -> bool) {
         if !self.holds.is_empty() {
             return;
         }
@@ -377,14 +380,14 @@ impl Record {
         }
         // A semaphore waiter may belong to an earlier version, which would continue as a reader. So
         // readers use the semaphore's permits until no such waiter is left.
-        let is_partial = |entry: &Place| entry.asked.is_none() && entry.permits < before;
-        if before != Want::READERS && self.places.iter().any(is_partial) {
+        let is_partial = |entry: &QueueEntry| entry.asked.is_none() && entry.permits < before;
+        if before != PermitRequest::READERS && self.places.iter().any(is_partial) {
             return;
         }
         let capacity = want.capacity();
         self.capacity = capacity;
         for entry in &mut self.places {
-            let asked = entry.asked.or(Want::new(entry.permits, before));
+            let asked = entry.asked.or(PermitRequest::new(entry.permits, before));
             entry.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
             entry.asked = asked.filter(|asked| asked.is_other_kind(capacity));
         }
@@ -398,9 +401,10 @@ impl Record {
         tokens: &mut Tokens,
         caller: Option<&ClaimRequest>,
     ) -> Vec<Grant> {
-        let request_of = |entry: &Place| caller.filter(|request| request.claim == entry.claim);
-        let is_eligible =
-            |entry: &Place| request_of(entry).is_some() || entry.end.since(now) >= entry.margin;
+        let request_of = |entry: &QueueEntry| caller.filter(|request| request.claim == entry.claim);
+        let is_eligible = |entry: &QueueEntry| {
+            request_of(entry).is_some() || entry.end.since(now) >= entry.margin
+        };
         self.adopt_next_capacity(is_eligible);
         let held = self.holds.iter().fold(0u32, |sum, hold| sum.saturating_add(hold.permits));
         let mut free = self.capacity.saturating_sub(held);
@@ -446,13 +450,18 @@ impl Record {
 }
 
 impl HoldEntry {
+    /// Its state.
+    pub fn state(&self) -> HoldState {
+        self.standing
+    }
+
     fn end(&self) -> Instant {
         self.lease_end + self.lock_delay
     }
 
     /// True if no renewal or claim may revive it.
     fn is_terminated(&self) -> bool {
-        matches!(self.standing, HoldState::Cooldown | HoldState::Revoked)
+        matches!(self.state(), HoldState::Cooldown | HoldState::Revoked)
     }
 
     fn extend_lease(&mut self, lease_end: Instant, lock_delay: Duration) {
@@ -476,10 +485,10 @@ impl HoldEntry {
     /// Applies the holder's own release. Returns true if the entry stays, as a cooldown of length
     /// `keep`. `min_hold` does not apply to a lost or revoked lease.
     fn apply_release(&mut self, now: Instant, keep: Duration) -> bool {
-        if self.standing == HoldState::Cooldown {
+        if self.state() == HoldState::Cooldown {
             return true;
         }
-        if keep.is_zero() || self.standing == HoldState::Revoked || self.lease_end <= now {
+        if keep.is_zero() || self.state() == HoldState::Revoked || self.lease_end <= now {
             return false;
         }
         self.standing = HoldState::Cooldown;
@@ -489,27 +498,27 @@ impl HoldEntry {
     }
 
     fn revoke(&mut self) {
-        if self.standing != HoldState::Cooldown {
+        if self.state() != HoldState::Cooldown {
             self.standing = HoldState::Revoked;
         }
     }
 
     fn view(&self, now: Instant) -> ClaimView {
-        let in_delay = self.lease_end <= now && self.standing != HoldState::Revoked;
+        let in_delay = self.lease_end <= now && self.state() != HoldState::Revoked;
         ClaimView {
             claim: self.claim,
             permits: self.permits,
             token: Some(self.token),
             since: now.since(self.since),
             left: self.end().since(now),
-            standing: if in_delay { HoldState::Cooldown } else { self.standing },
+            standing: if in_delay { HoldState::Cooldown } else { self.state() },
         }
     }
 }
 
-impl Place {
+impl QueueEntry {
     /// Applies a later request of the same claim.
-    pub(super) fn refresh(&mut self, new: &Place) {
+    pub(super) fn refresh(&mut self, new: &QueueEntry) {
         // Keep the newer number if an older request arrives late, since its sender may have
         // forgotten the older one. The expiry counts from an arrival, so it is at least
         // `place_life` after either send time.
@@ -522,7 +531,7 @@ impl Place {
     }
 
     fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {
-        let Place { claim, permits, lock_delay, .. } = self;
+        let QueueEntry { claim, permits, lock_delay, .. } = self;
         HoldEntry {
             claim,
             permits,

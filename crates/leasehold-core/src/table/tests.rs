@@ -28,7 +28,7 @@ fn mutex(serial: u64, no: u32) -> ClaimRequest {
     let terms =
         LeaseTerms { ttl: ms(400), lock_delay: ms(0), place_life: ms(300), place_margin: ms(100) };
     let ask = ClaimOptions { no: ReqNo(no), first: no == 1, wait: true, spare: 0 };
-    ClaimRequest { claim: id(serial), want: Want::ALL_OF_ONE, terms, ask }
+    ClaimRequest { claim: id(serial), want: PermitRequest::MUTEX, terms, ask }
 }
 
 fn delayed(serial: u64, delay: u64) -> ClaimRequest {
@@ -38,13 +38,13 @@ fn delayed(serial: u64, delay: u64) -> ClaimRequest {
 }
 
 fn permits(serial: u64, k: u32, n: u32) -> ClaimRequest {
-    ClaimRequest { want: Want::new(k, n).unwrap(), ..mutex(serial, 1) }
+    ClaimRequest { want: PermitRequest::new(k, n).unwrap(), ..mutex(serial, 1) }
 }
 
 const FULL_LEASE: LeaseSpan = LeaseSpan::FromSend(Duration::from_millis(400));
 
 fn renew_held(serial: u64) -> RenewRequest {
-    RenewRequest { want: Want::AS_HELD, ..renewal(&mutex(serial, 1)) }
+    RenewRequest { want: PermitRequest::AS_HELD, ..renewal(&mutex(serial, 1)) }
 }
 
 fn renewal(request: &ClaimRequest) -> RenewRequest {
@@ -167,7 +167,7 @@ fn cooldown_blocks_claims_and_survives_second_release() {
     for mode in [RELEASE, ReleaseMode::Own { keep: ms(900) }, ReleaseMode::Revoke] {
         assert_eq!(table.release(at(20), &name(), id(1), mode).reply, ReleaseReply::Released);
     }
-    assert_eq!(table.inspect(at(20), &name()).holders[0].standing, HoldState::Cooldown);
+    assert_eq!(table.inspect(at(20), &name()).holders[0].state(), HoldState::Cooldown);
     assert_eq!(claim(&mut table, 30, &mutex(1, 2)), ClaimReply::Stale);
     assert_eq!(table.renew(at(30), &name(), &renewal(&mutex(1, 1))).reply, RenewReply::Lost);
     assert_eq!(claim(&mut table, 509, &mutex(2, 1)), ClaimReply::Queued(behind(1, 1)));
@@ -191,7 +191,7 @@ fn lock_delay_blocks_all_claims_and_renewals() {
     let mut table = Table::new(0);
     claim(&mut table, 0, &delayed(1, 1000));
     assert_eq!(table.renew(at(400), &name(), &renewal(&delayed(1, 1000))).reply, RenewReply::Lost);
-    assert_eq!(table.inspect(at(400), &name()).holders[0].standing, HoldState::Cooldown);
+    assert_eq!(table.inspect(at(400), &name()).holders[0].state(), HoldState::Cooldown);
     assert_eq!(claim(&mut table, 500, &delayed(1, 1000)), ClaimReply::Queued(behind(1, 900)));
     assert_eq!(claim(&mut table, 500, &mutex(2, 1)), ClaimReply::Queued(behind(1, 900)));
     let outcome = table.release(at(600), &name(), id(1), RELEASE);
@@ -260,7 +260,7 @@ fn each_cooldown_notifies_different_waiter() {
     let mut release = |serial, keep| {
         let mode = ReleaseMode::Own { keep: ms(keep) };
         assert_eq!(table.release(at(1), &name(), id(serial), mode).reply, ReleaseReply::Released);
-        table.to_ask_again(&name(), Operation::Release(mode))
+        table.waiter_to_notify(&name(), Operation::Release(mode))
     };
 
     assert_eq!([release(1, 100), release(2, 100)], [Some(id(3)), Some(id(4))]);
@@ -309,10 +309,10 @@ fn claim_adapts_to_capacity_in_use() {
     let mut table = Table::new(0);
     claim(&mut table, 0, &permits(1, 2, 5));
     assert_eq!(claim(&mut table, 0, &permits(2, 3, 10)), granted(2, 2));
-    let partial = Want::new(1, 10).unwrap();
+    let partial = PermitRequest::new(1, 10).unwrap();
     assert_eq!(table.other_capacity(&name(), partial), Some(5));
-    assert_eq!(table.other_capacity(&name(), Want::new(1, 5).unwrap()), None);
-    assert_eq!(table.other_capacity(&name(), Want::ALL_OF_ONE), None);
+    assert_eq!(table.other_capacity(&name(), PermitRequest::new(1, 5).unwrap()), None);
+    assert_eq!(table.other_capacity(&name(), PermitRequest::MUTEX), None);
     assert_eq!(claim(&mut table, 0, &permits(3, 1, 10)), ClaimReply::Queued(behind(1, 400)));
     assert_eq!(table.inspect(at(0), &name()).holders.len(), 2);
 
@@ -377,7 +377,7 @@ fn renewal_keeps_permits_unless_it_downgrades() {
     assert_eq!(table.renew(at(1), &name(), &renew_held(1)).grants, []);
     assert_eq!(table.inspect(at(1), &name()).holders[0].permits, 8);
 
-    let downgrade = RenewRequest { want: Want::new(1, 8).unwrap(), ..renew_held(1) };
+    let downgrade = RenewRequest { want: PermitRequest::new(1, 8).unwrap(), ..renew_held(1) };
     assert_eq!(table.renew(at(2), &name(), &downgrade).grants, [pushed(2, 2, 1)]);
     table.renew(at(3), &name(), &renew_held(1));
     assert_eq!(table.inspect(at(3), &name()).holders[0].permits, 1, "a renewal adds no permits");
@@ -434,7 +434,7 @@ fn mutex_is_never_resized() {
 
 #[test]
 fn resize_never_changes_or_creates_read_write_lock() {
-    for (before, wanted) in [(Want::READERS, 2), (2, Want::READERS)] {
+    for (before, wanted) in [(PermitRequest::READERS, 2), (2, PermitRequest::READERS)] {
         let mut table = Table::new(0);
         claim(&mut table, 0, &permits(1, 1, before));
         assert_eq!(table.resize(at(1), &name(), wanted).reply, None);
@@ -481,7 +481,7 @@ fn hold_stays_detached_after_renewal() {
     claim(&mut table, 0, &mutex(1, 1));
     table.renew(at(1), &name(), &RenewRequest { detached: true, ..renewal(&mutex(1, 1)) });
     table.renew(at(2), &name(), &renewal(&mutex(1, 1)));
-    assert_eq!(table.inspect(at(2), &name()).holders[0].standing, HoldState::Detached);
+    assert_eq!(table.inspect(at(2), &name()).holders[0].state(), HoldState::Detached);
 }
 
 /// Earlier versions would turn a waiting semaphore into a reader at its next request.
@@ -491,7 +491,7 @@ fn readers_use_semaphore_permits_while_its_claim_waits() {
         let mut table = Table::new(0);
         claim(&mut table, 0, &permits(1, 2, 2));
         for serial in 2..5 {
-            claim(&mut table, 1, &permits(serial, 1, Want::READERS));
+            claim(&mut table, 1, &permits(serial, 1, PermitRequest::READERS));
         }
         claim(&mut table, 1, &last);
         table.release(at(2), &name(), id(1), RELEASE);

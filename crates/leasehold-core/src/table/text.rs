@@ -15,9 +15,9 @@
 //! and adds or refreshes a waiter. A token that the write itself issued is `+N`, its index in that
 //! write. Readers skip unknown lines and extra fields, so adding some needs no new format.
 
-use super::record::{HoldEntry, Place, Record};
+use super::record::{HoldEntry, QueueEntry, Record};
 use super::{ClaimRequest, HoldState, Tokens};
-use crate::claim::{ClaimId, ReqNo, Want};
+use crate::claim::{ClaimId, PermitRequest, ReqNo};
 use crate::time::Instant;
 use crate::token::Token;
 use alloc::string::String;
@@ -80,13 +80,13 @@ impl Record {
             let _ = writeln!(
                 text,
                 " {since} {end} {delay} {} {}",
-                to_letter(hold.standing),
+                to_letter(hold.state()),
                 hold.changes
             );
         }
         let hides_note = self.hides_note();
         for entry in &self.places {
-            let Place { claim, permits, no, margin, lock_delay, .. } = entry;
+            let QueueEntry { claim, permits, no, margin, lock_delay, .. } = entry;
             let (since, end) = (offset(entry.since, base), offset(entry.end, base));
             let (margin, delay) = (margin.as_micros(), lock_delay.as_micros());
             let _ = write!(text, "w {claim} {permits} {} {since} {end} {margin} {delay}", no.0);
@@ -185,17 +185,20 @@ impl Fields<'_> {
         })
     }
 
-    fn queue_entry(&mut self, base: Instant) -> Result<Place, TextError> {
+    fn queue_entry(&mut self, base: Instant) -> Result<QueueEntry, TextError> {
         let (claim, permits, no) = (self.next()?, self.next()?, ReqNo(self.next()?));
         let (since, end) = (self.instant(base)?, self.instant(base)?);
         let (margin, lock_delay) = (self.duration()?, self.duration()?);
         let asked = self.note();
-        Ok(Place { claim, permits, asked, no, since, end, margin, lock_delay })
+        Ok(QueueEntry { claim, permits, asked, no, since, end, margin, lock_delay })
     }
 
-    fn note(&mut self) -> Option<Want> {
+    fn note(&mut self) -> Option<PermitRequest> {
         let permits = self.0.next()?;
-        Want::new(permits.strip_prefix('?').unwrap_or(permits).parse().ok()?, self.next().ok()?)
+        PermitRequest::new(
+            permits.strip_prefix('?').unwrap_or(permits).parse().ok()?,
+            self.next().ok()?,
+        )
     }
 
     /// Adds or refreshes the queue entry of an appended line, unless its claim holds or expects
@@ -204,7 +207,7 @@ impl Fields<'_> {
         let (since, capacity): (_, u32) = (self.instant(base)?, self.next()?);
         let (claim, permits, no): (ClaimId, _, _) =
             (self.next()?, self.next()?, ReqNo(self.next()?));
-        let new = Place {
+        let new = QueueEntry {
             claim,
             permits,
             asked: None,

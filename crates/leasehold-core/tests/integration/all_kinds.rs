@@ -2,7 +2,7 @@
 
 use leasehold_core::table::{Record, RecordRequest, Tokens};
 use leasehold_core::{
-    ClaimId, ClaimOptions, Instant, LeaseTerms, Operation, ReleaseMode, ReqNo, Want,
+    ClaimId, ClaimOptions, Instant, LeaseTerms, Operation, PermitRequest, ReleaseMode, ReqNo,
 };
 use proptest::prelude::*;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const REQUESTS: [(u32, u32); 12] = [
     READER,
     READER,
     READER,
-    (Want::READERS, Want::READERS),
+    (PermitRequest::READERS, PermitRequest::READERS),
     (2, 5),
     (1, 3),
     (1, 3),
@@ -23,7 +23,7 @@ const REQUESTS: [(u32, u32); 12] = [
     (3, 3),
 ];
 
-const READER: (u32, u32) = (1, Want::READERS);
+const READER: (u32, u32) = (1, PermitRequest::READERS);
 
 /// The first this many clients run the earlier version.
 const OLD_CLIENTS: usize = 2;
@@ -84,9 +84,12 @@ impl Model {
             self.record.places.iter_mut().for_each(|entry| entry.asked = None);
         }
         let (permits, capacity) = REQUESTS[client];
-        let want = Want::new(permits, capacity).unwrap();
-        let want =
-            if is_claim || is_old || client.is_multiple_of(2) { want } else { Want::AS_HELD };
+        let want = PermitRequest::new(permits, capacity).unwrap();
+        let want = if is_claim || is_old || client.is_multiple_of(2) {
+            want
+        } else {
+            PermitRequest::AS_HELD
+        };
         let claim = ClaimId::new(client as u64, self.claims[client]);
         let request = RecordRequest { claim, want, terms: terms(), operation };
         self.record.execute(self.now, &request, &mut Tokens::of_next_write());
@@ -115,10 +118,10 @@ impl Model {
                 hidden.for_each(|entry| entry.asked = None);
                 // That release applies the first note to all waiters, if it can read every note.
                 let notes = self.record.places.iter().map(|entry| entry.asked);
-                let notes: Vec<Want> = notes.collect::<Option<_>>().unwrap_or_default();
-                if notes.first().is_some_and(|first| first.capacity() == Want::READERS) {
+                let notes: Vec<PermitRequest> = notes.collect::<Option<_>>().unwrap_or_default();
+                if notes.first().is_some_and(|first| first.capacity() == PermitRequest::READERS) {
                     assert!(
-                        !notes.iter().any(|note| note.is_other_kind(Want::READERS)),
+                        !notes.iter().any(|note| note.is_other_kind(PermitRequest::READERS)),
                         "{notes:?}"
                     );
                 }
@@ -150,7 +153,7 @@ proptest! {
             );
             let has_semaphore = holders.iter().any(|hold| REQUESTS[hold.claim.client() as usize] != READER);
             prop_assert!(
-                holders.len() < 2 || !has_semaphore || model.record.capacity != Want::READERS,
+                holders.len() < 2 || !has_semaphore || model.record.capacity != PermitRequest::READERS,
                 "{step:?} turned a semaphore's claim into a reader: {:?}", model.record
             );
 

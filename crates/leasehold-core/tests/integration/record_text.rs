@@ -2,8 +2,8 @@
 
 use leasehold_core::table::{ClaimRequest, Record, RecordRequest, TextError, Tokens};
 use leasehold_core::{
-    ClaimId, ClaimOptions, ClaimReply, Instant, LeaseTerms, Operation, ReleaseMode, ReqNo, Token,
-    Want,
+    ClaimId, ClaimOptions, ClaimReply, Instant, LeaseTerms, Operation, PermitRequest, ReleaseMode,
+    ReqNo, Token,
 };
 use proptest::prelude::*;
 use std::time::Duration;
@@ -65,7 +65,7 @@ fn terms(ms: u64) -> LeaseTerms {
 
 fn claim_request(claim: u64, permits: u32, wait: bool, ms: u64) -> ClaimRequest {
     let ask = ClaimOptions { no: ReqNo(ms as u32), first: false, wait, spare: 0 };
-    let want = Want::new(permits, CAPACITY).unwrap();
+    let want = PermitRequest::new(permits, CAPACITY).unwrap();
     ClaimRequest { claim: ClaimId::new(claim, claim), want, terms: terms(ms), ask }
 }
 
@@ -74,15 +74,15 @@ fn apply_step(record: &mut Record, now: Instant, step: &Step, tokens: &mut Token
     let (claim, want, terms, operation) = match *step {
         Step::Claim { claim, permits, wait, ms } => {
             let ask = ClaimOptions { no: ReqNo(ms as u32), first: false, wait, spare: 0 };
-            let want = Want::new(permits, CAPACITY).unwrap_or(Want::ALL_OF_ONE);
+            let want = PermitRequest::new(permits, CAPACITY).unwrap_or(PermitRequest::MUTEX);
             (claim, want, terms(ms), Operation::Claim(ask))
         }
         Step::Renew { claim, permits, detached, tokens } => {
-            let want = Want::new(permits, CAPACITY).unwrap();
+            let want = PermitRequest::new(permits, CAPACITY).unwrap();
             (claim, want, terms(500), Operation::Renew { detached, tokens })
         }
         Step::Release { claim, mode } => {
-            (claim, Want::AS_HELD, terms(500), Operation::Release(mode))
+            (claim, PermitRequest::AS_HELD, terms(500), Operation::Release(mode))
         }
         Step::Resize { capacity } => return format!("{:?}", record.resize(now, capacity, tokens)),
         Step::Advance { .. } => return String::new(),
@@ -154,7 +154,7 @@ fn pending_token_resolves_from_write_number() {
 fn one_write_grants_only_as_many_as_it_has_tokens() {
     let now = Instant::from_nanos(9_000_000);
     let (mut record, mut tokens) = (Record::default(), Tokens::default());
-    let want = |permits| Want::new(permits, 20).unwrap();
+    let want = |permits| PermitRequest::new(permits, 20).unwrap();
     let request =
         |claim, permits| ClaimRequest { want: want(permits), ..claim_request(claim, 1, true, 900) };
     record.claim(now, &request(0, 20), &mut tokens);
@@ -178,7 +178,8 @@ fn appended_waiter_joins_end_of_queue() {
     record.write(now, &mut text);
     let late = claim_request(2, 3, true, 500);
     text += &format!("+2000 {}i unknown lines are skipped\n", Record::place_line(&late));
-    let other_capacity = ClaimRequest { want: Want::ALL_OF_ONE, ..claim_request(3, 1, true, 500) };
+    let other_capacity =
+        ClaimRequest { want: PermitRequest::MUTEX, ..claim_request(3, 1, true, 500) };
     text += &format!("+2000 {}", Record::place_line(&other_capacity));
 
     let mut read = Record::read(&text, now, 0).unwrap();
@@ -217,7 +218,7 @@ fn appended_request_extends_queue_entry() {
 fn waiter_behind_mutex_notes_its_original_request() {
     let (now, mut record) = (Instant::from_nanos(9_000_000), Record::default());
     let mutex =
-        |claim| ClaimRequest { want: Want::ALL_OF_ONE, ..claim_request(claim, 1, true, 900) };
+        |claim| ClaimRequest { want: PermitRequest::MUTEX, ..claim_request(claim, 1, true, 900) };
     record.claim(now, &mutex(1), &mut Tokens::default());
     record.claim(now, &mutex(2), &mut Tokens::default());
     let mut text = String::new();

@@ -4,8 +4,8 @@ use leasehold_core::table::{
     ClaimRequest, ClaimView, HoldState, Outcome, RenewRequest, Table, View,
 };
 use leasehold_core::{
-    ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms, ReleaseMode,
-    ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token, Want,
+    ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms, PermitRequest,
+    ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl Checker {
     fn claim(&mut self, user: User, permits: u32, wait: bool, terms: LeaseTerms) {
         let (claim, permits) = self.current_claim(user, permits.min(CAPACITIES[user.resource]));
         let before = self.view(user.resource);
-        let want = Want::new(permits, CAPACITIES[user.resource]).unwrap();
+        let want = PermitRequest::new(permits, CAPACITIES[user.resource]).unwrap();
         let request = self.new_request(claim, want, wait, terms);
         let outcome = self.table.claim(self.now, &name(user.resource), &request).unwrap();
         self.check(user.resource, &before, &outcome, Some(claim));
@@ -149,7 +149,7 @@ impl Checker {
         let revoked = before
             .holders
             .iter()
-            .any(|entry| entry.claim == claim && entry.standing == HoldState::Revoked);
+            .any(|entry| entry.claim == claim && entry.state() == HoldState::Revoked);
         assert!(
             !revoked || outcome.reply == ClaimReply::Stale,
             "a revoked claim is never granted again"
@@ -181,7 +181,7 @@ impl Checker {
             }
             ClaimReply::Stale => {
                 assert!(matches!(
-                    hold.expect("a stale claim still has a hold entry").standing,
+                    hold.expect("a stale claim still has a hold entry").state(),
                     HoldState::Cooldown | HoldState::Revoked
                 ));
             }
@@ -203,7 +203,8 @@ impl Checker {
         let (claim, _) = self.current_claim(user, 1);
         let before = self.view(user.resource);
         let want =
-            Want::new(permits.min(CAPACITIES[user.resource]), CAPACITIES[user.resource]).unwrap();
+            PermitRequest::new(permits.min(CAPACITIES[user.resource]), CAPACITIES[user.resource])
+                .unwrap();
         let last_token = self.last_token;
         let outcome = self.table.renew(
             self.now,
@@ -211,7 +212,7 @@ impl Checker {
             &RenewRequest { claim, want, terms, detached: false, tokens },
         );
         self.check(user.resource, &before, &outcome, None);
-        let live = find_hold(&before, claim).filter(|entry| entry.standing == HoldState::Live);
+        let live = find_hold(&before, claim).filter(|entry| entry.state() == HoldState::Live);
         match outcome.reply {
             RenewReply::Renewed(Renewed { bound, block, others_wait }) => {
                 let before = live.expect("a renewal never acquires and never revives");
@@ -254,7 +255,7 @@ impl Checker {
         assert_eq!(outcome.reply == ReleaseReply::Released, known);
         let after = self.view(user.resource);
         assert!(find_waiter(&after, claim).is_none(), "a released claim does not wait");
-        let state = find_hold(&after, claim).map(|entry| entry.standing);
+        let state = find_hold(&after, claim).map(|entry| entry.state());
         match mode {
             ReleaseMode::Own { .. } => assert!(matches!(state, None | Some(HoldState::Cooldown))),
             ReleaseMode::Revoke => {
@@ -420,7 +421,7 @@ impl Checker {
         // A claim may change its number of permits only with a fresh id. An id that the table does
         // not know counts as fresh.
         let claim = ClaimId::new(client, *serial);
-        let hold = find_hold(&view, claim).filter(|entry| entry.standing == HoldState::Live);
+        let hold = find_hold(&view, claim).filter(|entry| entry.state() == HoldState::Live);
         *wanted = hold.or(find_waiter(&view, claim)).map_or(permits, |entry| entry.permits);
         (claim, *wanted)
     }
@@ -428,7 +429,7 @@ impl Checker {
     fn new_request(
         &mut self,
         claim: ClaimId,
-        want: Want,
+        want: PermitRequest,
         wait: bool,
         terms: LeaseTerms,
     ) -> ClaimRequest {

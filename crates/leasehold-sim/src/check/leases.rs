@@ -3,7 +3,7 @@
 use super::{Breach, Checker, Period, SECOND};
 use crate::history::HoldRecord;
 use crate::scene::{JobEnd, LockKind, OperatorAction};
-use leasehold::LostWhy;
+use leasehold::LossReason;
 use std::time::Duration;
 
 impl Checker<'_> {
@@ -83,7 +83,7 @@ impl Checker<'_> {
     /// The last renewal before `max_hold` is at most a third of the TTL earlier.
     pub(super) fn check_early_expiry(&self, hold: &HoldRecord) -> Breach {
         let (attempt, job) = (self.attempt(hold), self.attempt(hold).job);
-        let (at, _) = attempt.loss.filter(|(_, reason)| *reason == LostWhy::Ended)?;
+        let (at, _) = attempt.loss.filter(|(_, reason)| *reason == LossReason::Ended)?;
         let ttl = job.options.ttl;
         let limit =
             job.options.max_hold.filter(|_| job.options.renews).map_or(ttl, |it| it + ttl * 2 / 3);

@@ -4,7 +4,7 @@ use super::health::{heartbeats, max_blocking_time};
 use super::{Breach, Checker, MAX_TIME, SECOND, overlap};
 use crate::history::{AcquireOutcome, Attempt};
 use crate::scene::{LockKind, StoreKind};
-use leasehold::LostWhy;
+use leasehold::LossReason;
 use std::time::Duration;
 
 /// On object storage and Kubernetes, further waiters poll outside the queue.
@@ -29,8 +29,8 @@ impl Checker<'_> {
     }
 
     /// Returns the attempt's loss, unless an option, an operator or a flood of waiters caused it.
-    fn unexplained_loss(&self, attempt: &Attempt) -> Option<(Duration, LostWhy)> {
-        let (at, reason) = attempt.loss.filter(|(_, reason)| *reason != LostWhy::Ended)?;
+    fn unexplained_loss(&self, attempt: &Attempt) -> Option<(Duration, LossReason)> {
+        let (at, reason) = attempt.loss.filter(|(_, reason)| *reason != LossReason::Ended)?;
         let period = at.saturating_sub(attempt.job.options.ttl)..at;
         // Except over HTTP, a waiter's first request appends to the queue without reading it.
         let skips_read = !self.scene.store.is_http();

@@ -3,8 +3,8 @@
 use crate::support::{Connection, Server};
 use leasehold_core::table::{ClaimRequest, HoldState, Outcome, RenewRequest, Table};
 use leasehold_core::{
-    ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms, ReleaseMode,
-    ReleaseReply, RenewReply, ReqNo, ResourceName, Want,
+    ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms, PermitRequest,
+    ReleaseMode, ReleaseReply, RenewReply, ReqNo, ResourceName,
 };
 use leasehold_wire::{
     ClaimOutcome, Keys, LockState, LockView, Push, Record, ReleaseOutcome, RenewOutcome, Reply,
@@ -219,7 +219,7 @@ impl RandomWalk {
             self.connection.send(&["HDEL", &resource.keys.places, &id.to_string()]);
         }
 
-        let request = ClaimRequest { claim: id, want: Want::ALL_OF_ONE, terms, ask: options };
+        let request = ClaimRequest { claim: id, want: PermitRequest::MUTEX, terms, ask: options };
         let expected = self.table.claim(now, &resource.name, &request).unwrap();
         let reply = self.connection.call(&claim(resource.keys.clone(), id, terms, options));
         match (ClaimOutcome::read(&reply).unwrap(), expected.reply) {
@@ -247,7 +247,7 @@ impl RandomWalk {
         let resource = &mut self.resources[index];
         let id = resource.claims[claim_index].0;
         let renewal =
-            RenewRequest { claim: id, want: Want::ALL_OF_ONE, terms, detached: false, tokens };
+            RenewRequest { claim: id, want: PermitRequest::MUTEX, terms, detached: false, tokens };
         let expected = self.table.renew(now, &resource.name, &renewal);
         let reply = self.connection.call(&renew(resource.keys.clone(), id, terms, tokens));
         match (RenewOutcome::read(&reply).unwrap(), expected.reply) {
@@ -337,7 +337,7 @@ impl RandomWalk {
         let expected = self.table.inspect(now, &resource.name);
         let actual =
             LockView::read(&self.connection.call(&inspect(resource.keys.clone(), 1_000))).unwrap();
-        let holder = expected.holders.first().map(|holder| (holder.claim, holder.standing));
+        let holder = expected.holders.first().map(|holder| (holder.claim, holder.state()));
         let LockState { record, left } = actual.holder;
         let actual_holder = match record {
             Record::Free => None,

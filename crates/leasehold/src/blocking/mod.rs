@@ -26,12 +26,15 @@ mod kinds;
 
 pub use kinds::{Election, GuardSet, LeaderChanges, LockSet, RwLock};
 
+#[doc(hidden)]
+pub use DetachedHold as Claimed;
+
 use crate::engine::Inspection;
 use crate::fence::Fence;
-use crate::world::block_on;
+use crate::world::{StdInstant, block_on};
 use crate::{
-    ClaimId, ClientBuilder, Detached, Durability, Error, GuardState, HoldPolicy, Instant, LostWhy,
-    Owner, Released, Renewal, TransactionCheck,
+    ClaimId, ClientBuilder, Detached, Durability, Error, GuardState, HoldPolicy, Instant,
+    LossReason, Owner, Released, Renewal, TransactionCheck,
 };
 use crate::{ResourceName, Token};
 use std::time::Duration;
@@ -59,10 +62,10 @@ pub struct Guard {
     inner: crate::Guard,
 }
 
-/// A hold that outlives its client; see [`crate::Claimed`].
+/// A hold that outlives its client; see [`crate::DetachedHold`].
 #[derive(Clone, Debug)]
-pub struct Claimed {
-    inner: crate::Claimed,
+pub struct DetachedHold {
+    inner: crate::DetachedHold,
 }
 
 impl Client {
@@ -83,14 +86,14 @@ impl Client {
     /// # }
     /// ```
     pub fn connect(url: &str) -> Result<Client, Error> {
-        Client::connect_by(ClientBuilder::default(), url)
+        Client::from_builder(ClientBuilder::default(), url)
     }
 
     /// Connects with the options of `builder`.
     ///
     /// # Errors
     /// Same as [`crate::Client::connect`].
-    pub fn connect_by(builder: ClientBuilder, url: &str) -> Result<Client, Error> {
+    pub fn from_builder(builder: ClientBuilder, url: &str) -> Result<Client, Error> {
         Ok(Client { inner: block_on(builder.connect(url))? })
     }
 
@@ -145,12 +148,16 @@ impl Client {
         block_on(self.inner.resize(name, permits))
     }
 
-    /// Returns a handle to a detached hold; see [`crate::Client::claimed`].
+    /// Returns a handle to a detached hold; see [`crate::Client::detached_hold`].
     ///
     /// # Errors
-    /// Same as [`crate::Client::claimed`].
-    pub fn claimed(&self, name: impl AsRef<str>, claim: ClaimId) -> Result<Claimed, Error> {
-        Ok(Claimed { inner: self.inner.claimed(name, claim)? })
+    /// Same as [`crate::Client::detached_hold`].
+    pub fn detached_hold(
+        &self,
+        name: impl AsRef<str>,
+        claim: ClaimId,
+    ) -> Result<DetachedHold, Error> {
+        Ok(DetachedHold { inner: self.inner.detached_hold(name, claim)? })
     }
 
     /// Returns the holders and waiters of `name`; see [`crate::Client::inspect`].
@@ -197,6 +204,14 @@ impl Client {
     /// Same as [`crate::Client::revoke`].
     pub fn revoke(&self, name: impl AsRef<str>, now: bool) -> Result<usize, Error> {
         block_on(self.inner.revoke(name, now))
+    }
+
+    /// Force-releases without waiting for the holders; see [`crate::Client::revoke_now`].
+    ///
+    /// # Errors
+    /// Same as [`crate::Client::revoke_now`].
+    pub fn revoke_now(&self, name: impl AsRef<str>) -> Result<usize, Error> {
+        block_on(self.inner.revoke_now(name))
     }
 
     /// Cancels the `min_hold` cooldown of `name`; see [`crate::Client::reopen`].
@@ -358,6 +373,11 @@ impl Guard {
         self.inner.deadline()
     }
 
+    /// See [`crate::Guard::std_deadline`].
+    pub fn std_deadline(&self) -> StdInstant {
+        self.inner.std_deadline()
+    }
+
     /// See [`crate::Guard::check`].
     ///
     /// # Errors
@@ -375,12 +395,12 @@ impl Guard {
     }
 
     /// Blocks until the hold is lost; see [`crate::Guard::lost`].
-    pub fn lost(&self) -> LostWhy {
+    pub fn lost(&self) -> LossReason {
         block_on(self.inner.lost())
     }
 
     /// See [`crate::Guard::on_lost`].
-    pub fn on_lost(&self, callback: impl FnOnce(LostWhy) + Send + 'static) {
+    pub fn on_lost(&self, callback: impl FnOnce(LossReason) + Send + 'static) {
         self.inner.on_lost(callback);
     }
 
@@ -417,19 +437,19 @@ impl Guard {
     }
 }
 
-impl Claimed {
-    /// See [`crate::Claimed::renew`].
+impl DetachedHold {
+    /// See [`crate::DetachedHold::renew`].
     ///
     /// # Errors
-    /// Same as [`crate::Claimed::renew`].
+    /// Same as [`crate::DetachedHold::renew`].
     pub fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
         block_on(self.inner.renew(ttl))
     }
 
-    /// See [`crate::Claimed::release`].
+    /// See [`crate::DetachedHold::release`].
     ///
     /// # Errors
-    /// Same as [`crate::Claimed::release`].
+    /// Same as [`crate::DetachedHold::release`].
     pub fn release(&self) -> Result<Released, Error> {
         block_on(self.inner.release())
     }

@@ -183,7 +183,7 @@ impl Harness {
         let held = before
             .holders
             .iter()
-            .any(|it| it.claim == attempt.claim && it.standing == HoldState::Live);
+            .any(|it| it.claim == attempt.claim && it.state() == HoldState::Live);
         let reply = attempt.release(mode).await;
         let outcome = self.table.release(now, &attempt.resource, attempt.claim, mode);
         match (reply, outcome.reply) {
@@ -369,7 +369,7 @@ fn view_states(views: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
         HoldState::Cooldown => ClaimState::Cooldown,
         HoldState::Revoked => ClaimState::Revoked,
     };
-    views.iter().map(|it| (Some(it.claim), state(it.standing))).collect()
+    views.iter().map(|it| (Some(it.claim), state(it.state()))).collect()
 }
 
 /// SplitMix64: the same numbers for the same seed, on every platform and in every version.

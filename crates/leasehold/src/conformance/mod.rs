@@ -40,7 +40,7 @@
 //! queues, permits or pushes returns at once if the engine lacks them.
 //!
 //! Suites use real time on real stores: short leases are 600 ms, everything else waits for a
-//! condition, up to [`Store::patience`]. They run on any tokio runtime with time enabled.
+//! condition, up to [`Store::timeout`]. They run on any tokio runtime with time enabled.
 
 mod requester;
 mod test_client;
@@ -59,7 +59,7 @@ pub mod revocation;
 pub mod tokens;
 
 use crate::engine::{Context, Engine};
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::ResourceName;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ pub type Suite = for<'a> fn(&'a dyn Store) -> Pin<Box<dyn Future<Output = ()> + 
 /// A store under test, and how to connect to it.
 pub trait Store: Send + Sync {
     /// Returns the source of time and randomness.
-    fn world(&self) -> &World;
+    fn world(&self) -> &Runtime;
 
     /// Connects a new client to the store.
     ///
@@ -82,6 +82,11 @@ pub trait Store: Send + Sync {
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>>;
 
     /// How long a suite waits for an expected event before it fails.
+    fn timeout(&self) -> Duration {
+        self.patience()
+    }
+
+    #[doc(hidden)]
     fn patience(&self) -> Duration {
         Duration::from_secs(30)
     }

@@ -5,7 +5,7 @@ use super::test_client::{
     TestClient, assert_clean, eventually, permits_and_queue, states, unique_name,
 };
 use crate::engine::ClaimState;
-use leasehold_core::{LeaseSpan, RenewReply, Want};
+use leasehold_core::{LeaseSpan, PermitRequest, RenewReply};
 
 /// Claims are granted while their permits fit, and the next one is busy.
 pub async fn as_many_hold_as_fit(store: &dyn Store) {
@@ -90,7 +90,7 @@ pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
     let mut reader = client.attempt(&resource).permits(1, 8);
     writer.expect_granted().await;
     reader.expect_queued().await;
-    writer.want = Want::new(1, 8).expect("one of eight");
+    writer.want = PermitRequest::new(1, 8).expect("one of eight");
     assert_eq!(writer.renew().await.bound(), Some(LeaseSpan::FromSend(writer.terms.ttl)));
     client.await_hand_off(&mut reader).await;
     let inspection = client.inspect(&resource).await;
@@ -180,7 +180,7 @@ pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
     let mut by_claim = holder.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((holder, first));
-    by_claim.want = Want::AS_HELD;
+    by_claim.want = PermitRequest::AS_HELD;
     by_claim.expect_renewed().await;
     let inspection = second.inspect(&resource).await;
     assert_eq!(states(&inspection.holders), [(Some(by_claim.claim), ClaimState::Detached)]);

@@ -5,7 +5,7 @@
 
 use super::Store;
 use super::test_client::{Attempt, TestClient, assert_clean, permits_and_queue, unique_name};
-use leasehold_core::{RenewReply, ResourceName, Want};
+use leasehold_core::{PermitRequest, RenewReply, ResourceName};
 
 /// More permits than readers hold at once in these suites.
 const PERMITS: u32 = 64;
@@ -100,7 +100,8 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
 /// waiters for a semaphore of two.
 pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, permits_and_queue).await else { return };
-    let (reader, writer) = ((1, Want::READERS), (Want::READERS, Want::READERS));
+    let (reader, writer) =
+        ((1, PermitRequest::READERS), (PermitRequest::READERS, PermitRequest::READERS));
     for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 0)] {
         let resource = unique_name(store);
         let attempt = |(permits, capacity)| client.attempt(&resource).permits(permits, capacity);
@@ -149,7 +150,7 @@ pub async fn a_detached_writer_stays_one(store: &dyn Store) {
     let mut by_claim = writer.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((writer, first));
-    by_claim.want = Want::AS_HELD;
+    by_claim.want = PermitRequest::AS_HELD;
     by_claim.expect_renewed().await;
     let mut next = reader(&second, &resource);
     next.expect_busy().await;

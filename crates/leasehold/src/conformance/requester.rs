@@ -2,7 +2,7 @@
 
 use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, PendingReplies, Request};
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, ClaimReply, ReleaseReply, RenewReply};
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -24,7 +24,7 @@ impl Requester {
     /// # Errors
     /// Those of `open`.
     pub async fn open<F>(
-        (world, client, about): (&World, u64, ClientInfo),
+        (world, client, about): (&Runtime, u64, ClientInfo),
         open: impl FnOnce(Context) -> F,
     ) -> Result<(Requester, UnboundedReceiver<Event>), Error>
     where

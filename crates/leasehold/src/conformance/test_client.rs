@@ -6,10 +6,10 @@ use crate::engine::{
     Capabilities, ClaimInfo, ClaimState, ClientInfo, Event, Inspection, Operation, Request,
 };
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::{
-    Blocker, ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms, ReleaseMode,
-    ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token, Want,
+    Blocker, ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms,
+    PermitRequest, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token,
 };
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -55,7 +55,7 @@ pub(super) struct TestClient {
 
 impl TestClient {
     pub(super) async fn new(store: &dyn Store) -> TestClient {
-        let timer = Timer { world: store.world().clone(), timeout: store.patience() };
+        let timer = Timer { world: store.world().clone(), timeout: store.timeout() };
         let id = timer.world.random();
         let open = |context| async { Ok(store.connect(context).await) };
         let opened = Requester::open((&timer.world, id, client_info(id)), open).await;
@@ -82,7 +82,7 @@ impl TestClient {
             timer: self.timer.clone(),
             resource: resource.clone(),
             claim: ClaimId::new(self.id, self.timer.world.random()),
-            want: Want::ALL_OF_ONE,
+            want: PermitRequest::MUTEX,
             terms: long_terms(),
             req_no: 0,
         }
@@ -158,7 +158,7 @@ impl TestClient {
             if let Some(at) = self.pending.iter().position(|event| pick(event).is_some()) {
                 return pick(&self.pending.remove(at)).expect("the event has just matched");
             }
-            match self.timer.world.until(deadline, self.inbox.recv()).await {
+            match self.timer.world.timeout_at(deadline, self.inbox.recv()).await {
                 Some(Some(event)) => self.pending.push(event),
                 Some(None) => panic!("the event stream closed before {label}"),
                 None => panic!("{label} did not arrive within {timeout:?}; got {:?}", self.pending),
@@ -169,7 +169,7 @@ impl TestClient {
 
 #[derive(Clone)]
 struct Timer {
-    world: World,
+    world: Runtime,
     timeout: Duration,
 }
 
@@ -180,7 +180,7 @@ impl Timer {
 
     async fn run<T>(&self, reply: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let limit = self.timeout * 2;
-        let reply = self.world.until(self.world.now() + limit, reply).await;
+        let reply = self.world.timeout_at(self.world.now() + limit, reply).await;
         reply.unwrap_or_else(|| panic!("a request did not complete within {limit:?}"))
     }
 }
@@ -200,7 +200,7 @@ pub(super) struct Attempt {
     timer: Timer,
     pub(super) resource: ResourceName,
     pub(super) claim: ClaimId,
-    pub(super) want: Want,
+    pub(super) want: PermitRequest,
     pub(super) terms: LeaseTerms,
     req_no: u32,
 }
@@ -213,7 +213,7 @@ impl Attempt {
 
     /// Requests `permits` of `capacity`.
     pub(super) fn permits(mut self, permits: u32, capacity: u32) -> Attempt {
-        self.want = Want::new(permits, capacity).expect("suites request valid permits");
+        self.want = PermitRequest::new(permits, capacity).expect("suites request valid permits");
         self
     }
 
@@ -416,7 +416,7 @@ pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resourc
 }
 
 pub(super) async fn eventually(store: &dyn Store, label: &str, condition: impl AsyncFn() -> bool) {
-    let (timeout, deadline) = (store.patience(), store.world().now() + store.patience());
+    let (timeout, deadline) = (store.timeout(), store.world().now() + store.timeout());
     while !condition().await {
         assert!(store.world().now() < deadline, "{label}: not within {timeout:?}");
         store.world().sleep(POLL_INTERVAL).await;

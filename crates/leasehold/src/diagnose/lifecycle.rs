@@ -9,7 +9,7 @@ use crate::lock::guard::Guard;
 use crate::lock::kinds::Lock;
 use crate::outcome::Released;
 use crate::url::Url;
-use crate::world::{self, World};
+use crate::world::{self, Runtime};
 use futures_util::future::{Either, select};
 use leasehold_core::{HoldPolicy, Token};
 use std::pin::pin;
@@ -44,7 +44,7 @@ pub(super) struct FailedStep {
 ///
 /// # Errors
 /// The first step that has failed.
-pub(super) async fn run_checks(url: &str, world: &World) -> Result<Vec<Finding>, FailedStep> {
+pub(super) async fn run_checks(url: &str, world: &Runtime) -> Result<Vec<Finding>, FailedStep> {
     let first = connect(url).await.map_err(FailedStep::at_connect)?;
     let second = match connect(url).await {
         Ok(second) => second,
@@ -84,7 +84,7 @@ struct TestLock<'a> {
     id: &'static str,
     name: &'a str,
     clients: [&'a Client; 2],
-    world: &'a World,
+    world: &'a Runtime,
     /// The step in progress.
     step: &'static str,
     /// The token of the last grant.
@@ -109,7 +109,7 @@ impl TestLock<'_> {
 
         self.step = "renew";
         // The guard's own renewal would come later, and hide the store's error.
-        let renewed = self.clients[1].claimed(self.name, holder.claim())?.renew(TTL).await?;
+        let renewed = self.clients[1].detached_hold(self.name, holder.claim())?.renew(TTL).await?;
         require(renewed.is_some(), "the store has lost the lease")?;
 
         self.step = "release";
@@ -144,7 +144,7 @@ impl TestLock<'_> {
             _ => self.clients[client].semaphore(self.name, 3)?.permits(2),
         };
         let mut policy = HoldPolicy::with_ttl(TTL);
-        policy.longest_beat = HEARTBEAT_INTERVAL;
+        policy.set_max_heartbeat_interval(HEARTBEAT_INTERVAL);
         Ok(lock.policy(policy))
     }
 

@@ -3,12 +3,14 @@
 mod fallback;
 mod lifecycle;
 
-pub use crate::finding::{Finding, Severity, text};
+#[doc(hidden)]
+pub use crate::finding::text;
+pub use crate::finding::{Finding, Severity};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::url::{Scheme, Url, clean_url, with_comment_hint};
-use crate::world::{self, World};
+use crate::world::{self, Runtime};
 use lifecycle::FailedStep;
 use std::time::Duration;
 
@@ -51,9 +53,9 @@ async fn run_on_thread(
     fallback: Option<&str>,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let world = World::with_thread("leasehold-doctor")
+    let world = Runtime::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
-    let thread = StopOnDrop(world.clone());
+    let thread = RuntimeGuard(world.clone());
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
     let findings = world.spawn_with_output(async move {
         check_all(&url, fallback.as_deref(), &thread.0, read_only).await
@@ -61,9 +63,9 @@ async fn run_on_thread(
     findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 
-struct StopOnDrop(World);
+struct RuntimeGuard(Runtime);
 
-impl Drop for StopOnDrop {
+impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         self.0.stop();
     }
@@ -72,7 +74,7 @@ impl Drop for StopOnDrop {
 async fn check_all(
     url: &str,
     fallback: Option<&str>,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let mut findings = check_stores(url, fallback, world, read_only).await?;
@@ -93,7 +95,7 @@ fn check_tls(url: &str) -> Option<Finding> {
 async fn check_stores(
     url: &str,
     fallback: Option<&str>,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let Some(database) = fallback else { return check_store(url, world, read_only).await };
@@ -110,7 +112,7 @@ async fn check_stores(
 }
 
 /// Runs the engine-specific checks, and then those that acquire locks.
-async fn check_store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, Error> {
+async fn check_store(url: &str, world: &Runtime, read_only: bool) -> Result<Vec<Finding>, Error> {
     let (mut findings, latency_id) = match engine_checks(url, world, read_only).await {
         Err(error)
             if !read_only
@@ -194,7 +196,7 @@ async fn can_read(url: &str) -> Result<bool, Error> {
 )]
 async fn engine_checks(
     url: &str,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<(Vec<Finding>, Option<&'static str>), Error> {
     Ok(match Url::parse(url).scheme() {
@@ -307,5 +309,5 @@ async fn clean_up(client: Client, name: &str) -> Result<(), Error> {
 
 /// Returns a new name for a test lock.
 fn unique_name() -> String {
-    format!("leasehold-doctor:{:016x}", World::unique())
+    format!("leasehold-doctor:{:016x}", Runtime::unique_id())
 }

@@ -6,7 +6,7 @@ use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
 use crate::outcome::Released;
 use crate::world::Unpoisoned;
-use leasehold_core::{Failed, HoldPolicy, Instant, ResourceName, Ticket, Want};
+use leasehold_core::{Failed, HoldPolicy, Instant, PermitRequest, ResourceName, Ticket};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LockSpec {
     pub(crate) resource: ResourceName,
-    pub(crate) permits: Want,
+    pub(crate) permits: PermitRequest,
     pub(crate) policy: HoldPolicy,
     /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
@@ -52,7 +52,7 @@ impl PreparedLock {
         check: impl FnOnce(&HoldPolicy) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if self.policy_checked.get().is_none() {
-            check(&self.spec.policy).map_err(|error| error.about(&self.spec.resource))?;
+            check(&self.spec.policy).map_err(|error| error.with_resource(&self.spec.resource))?;
             self.policy_checked.get_or_init(|| ());
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Driver {
             WaitLimit::Forever => (true, Instant::FAR),
         };
         // Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
-        let queue = if waits && lock.use_local_queue && lock.permits == Want::ALL_OF_ONE {
+        let queue = if waits && lock.use_local_queue && lock.permits == PermitRequest::MUTEX {
             lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
         } else {
             LockQueue::new(lock.spec.clone(), waits, self.timing)
@@ -104,10 +104,10 @@ impl Driver {
         match PendingAcquire::join(self, queue, deadline).wait().await {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
-            Err(Failed::Error(error)) => Err(error.about(&lock.resource)),
+            Err(Failed::Error(error)) => Err(error.with_resource(&lock.resource)),
             Err(Failed::GrantTooLate) => {
                 Err(Error::unavailable("the store's grant arrived too late to be used")
-                    .about(&lock.resource))
+                    .with_resource(&lock.resource))
             }
         }
     }

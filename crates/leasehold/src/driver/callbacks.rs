@@ -1,6 +1,6 @@
 //! The thread that runs users' callbacks, in order, so that they never delay a lock.
 
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -15,7 +15,7 @@ pub(super) fn start() -> io::Result<()> {
     let mut queue = QUEUE.locked();
     if queue.is_none() {
         let (sender, receiver) = channel();
-        World::thread("leasehold-callbacks", || run(receiver))?;
+        Runtime::thread("leasehold-callbacks", || run(receiver))?;
         *queue = Some(sender);
     }
     Ok(())

@@ -3,7 +3,7 @@
 use super::Driver;
 use super::queue::LockQueue;
 use super::timers::{TimerKey, Timers};
-use crate::world::{self, Alarm, Unpoisoned, World};
+use crate::world::{self, Alarm, Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -54,7 +54,7 @@ pub(super) fn start() -> io::Result<()> {
     if !*started {
         let alarm = Alarm::new()?;
         let thread = THREAD.get_or_init(|| DeadlineThread { timers: Timers::new(), alarm });
-        World::thread("leasehold-watch", || run(thread))?;
+        Runtime::thread("leasehold-watch", || run(thread))?;
         *started = true;
     }
     Ok(())
@@ -86,7 +86,7 @@ pub(super) struct DeadlineTask {
 #[cfg(feature = "_simulation")]
 impl DeadlineTask {
     /// `None` outside of a simulation.
-    pub(super) fn start(runtime: &World) -> Option<Arc<DeadlineTask>> {
+    pub(super) fn start(runtime: &Runtime) -> Option<Arc<DeadlineTask>> {
         world::simulation::current()?;
         let task = Arc::new(DeadlineTask { timers: Timers::new(), changed: Default::default() });
         let (spawned, clock) = (Arc::clone(&task), runtime.clone());

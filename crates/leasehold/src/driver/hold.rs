@@ -4,11 +4,12 @@ use super::observers::ReportState;
 use super::queue::LockQueue;
 use super::{Driver, callbacks};
 use crate::error::Error;
-use crate::observers::observer::What;
+use crate::observers::observer::EventKind;
 use crate::outcome::Failure;
 use crate::world::Unpoisoned;
 use leasehold_core::{
-    ClaimId, Event, Failed, Instant, LostWhy, ReleaseReply, Released, ResourceName, Token, Want,
+    ClaimId, Event, Failed, Instant, LossReason, PermitRequest, ReleaseReply, Released,
+    ResourceName, Token,
 };
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) type LossCallback = Box<dyn FnOnce(LostWhy) + Send>;
+pub(crate) type LossCallback = Box<dyn FnOnce(LossReason) + Send>;
 
 /// The hold of one task, from the grant to the release.
 pub(crate) struct ActiveHold {
@@ -33,9 +34,9 @@ pub(crate) struct ActiveHold {
 /// Lock order: the queue's mutex first, then this one.
 pub(crate) struct HoldState {
     /// The permits that are held; fewer after a downgrade.
-    pub(crate) permits: Want,
+    pub(crate) permits: PermitRequest,
     pub(crate) in_doubt: bool,
-    pub(crate) lost: Option<LostWhy>,
+    pub(crate) lost: Option<LossReason>,
     pub(crate) released: Option<Released<Error>>,
     pub(crate) detached: bool,
     /// False if its claim must not pass to another task of this client.
@@ -188,29 +189,29 @@ impl HoldState {
     /// the end of the hold was already reported.
     pub(super) fn prepare_report(
         &mut self,
-        kind: What,
+        kind: EventKind,
         now: Instant,
-    ) -> Option<(Duration, Option<Duration>, What)> {
+    ) -> Option<(Duration, Option<Duration>, EventKind)> {
         let held_until = self.ended_at.unwrap_or(now);
         let kind = self.report_state.advance(kind)?;
         // A hand-off inside the process involves no reply from the store.
-        let is_reply = matches!(kind, What::Released(_)) && self.released.is_some();
+        let is_reply = matches!(kind, EventKind::Released(_)) && self.released.is_some();
         let release_latency = is_reply.then(|| now.since(held_until));
         Some((held_until.since(self.granted_at), release_latency, kind))
     }
 }
 
-pub(super) fn to_event_kind(event: &Event<Error>) -> Option<What> {
+pub(super) fn to_event_kind(event: &Event<Error>) -> Option<EventKind> {
     Some(match event {
-        Event::Detached => What::Detached,
-        Event::InDoubt => What::InDoubt,
-        Event::Lost(reason) => What::Lost(*reason),
-        Event::Recovered => What::Recovered,
-        Event::Released(result) => What::Released(to_release_result(result.clone())),
-        Event::Renewed => What::Renewed,
-        Event::RenewalFailed(error) => What::RenewalFailed(error.clone()),
-        Event::RequestFailed(error) => What::RequestFailed(error.clone()),
-        Event::Waiting(blocker) => What::Waiting { by: blocker.by },
+        Event::Detached => EventKind::Detached,
+        Event::InDoubt => EventKind::InDoubt,
+        Event::Lost(reason) => EventKind::Lost(*reason),
+        Event::Recovered => EventKind::Recovered,
+        Event::Released(result) => EventKind::Released(to_release_result(result.clone())),
+        Event::Renewed => EventKind::Renewed,
+        Event::RenewalFailed(error) => EventKind::RenewalFailed(error.clone()),
+        Event::RequestFailed(error) => EventKind::RequestFailed(error.clone()),
+        Event::Waiting(blocker) => EventKind::Waiting { by: blocker.by },
         Event::Done | Event::Failed(_) | Event::Granted(_) => return None,
     })
 }

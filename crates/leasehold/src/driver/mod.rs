@@ -25,9 +25,9 @@ pub(crate) use resume::ResumedHold;
 use crate::engine::labels::Labels;
 use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, map_error};
 use crate::error::Error;
-use crate::observers::observer::{Observed, What};
+use crate::observers::observer::{EventKind, LockEvent};
 use crate::weak_map::WeakMap;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use queue::LockQueue;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -51,7 +51,7 @@ pub(crate) fn start_threads() -> io::Result<()> {
 /// Drives every local queue of one client.
 pub(crate) struct Driver {
     engine: Arc<dyn Engine>,
-    runtime: World,
+    runtime: Runtime,
     client_id: u64,
     timing: Timing,
     observers: Observers,
@@ -77,7 +77,7 @@ pub(crate) struct Driver {
 
 pub(crate) struct DriverParts {
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) runtime: World,
+    pub(crate) runtime: Runtime,
     pub(crate) client_id: u64,
     pub(crate) timing: Timing,
     pub(crate) observers: Observers,
@@ -145,7 +145,7 @@ impl Driver {
         &self.engine
     }
 
-    pub(crate) fn runtime(&self) -> &World {
+    pub(crate) fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
@@ -206,20 +206,22 @@ impl Driver {
             }
             Event::Reply { claim, number, reply } => {
                 let Some(queue) = self.queue_of(claim) else { return };
-                let reply = map_error(reply, |error| error.about(&queue.spec.resource));
+                let reply = map_error(reply, |error| error.with_resource(&queue.spec.resource));
                 let input = Input::Reply(number, reply);
                 self.step(&queue, |step| step.state.machine.handle(step.now, claim, input));
             }
             Event::Granted(grant) => self.handle_input(grant.claim, Input::Granted(grant)),
             Event::AskAgain(claim) => self.handle_input(claim, Input::AskAgain),
             Event::Revoked(claim) => self.handle_input(claim, Input::Revoked),
-            Event::ServerFailed(claim, server) => self.report(claim, What::ServerFailed(server)),
-            Event::Unprotected(claim) => self.report(claim, What::Unprotected),
+            Event::ServerFailed(claim, server) => {
+                self.report(claim, EventKind::ServerFailed(server))
+            }
+            Event::Unprotected(claim) => self.report(claim, EventKind::Unprotected),
         }
     }
 
     /// Reports an engine's event about a claim to the observers.
-    fn report(self: &Arc<Driver>, claim: ClaimId, kind: What) {
+    fn report(self: &Arc<Driver>, claim: ClaimId, kind: EventKind) {
         if let Some(queue) = self.queue_of(claim) {
             self.step(&queue, |step| step.report_claim(claim, kind));
         }
@@ -232,9 +234,9 @@ impl Driver {
             let wanted = queue.spec.permits.capacity();
             let resource = queue.spec.resource.clone();
             let (elapsed, release_latency, kind) =
-                (Duration::ZERO, None, What::Capacity { in_use, wanted });
+                (Duration::ZERO, None, EventKind::Capacity { in_use, wanted });
             let event =
-                Observed { resource, claim, after: elapsed, took: release_latency, what: kind };
+                LockEvent { resource, claim, after: elapsed, took: release_latency, what: kind };
             self.observers.report_capacity(event, self.runtime.now());
         }
     }
@@ -272,7 +274,7 @@ impl Driver {
         let reply = call(deadline);
         let runtime = self.runtime.clone();
         let reply = self.runtime.spawn_with_output(async move {
-            runtime.until(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
+            runtime.timeout_at(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
         });
         reply.await.unwrap_or_else(|| Err(shutdown_error()))
     }

@@ -1,7 +1,7 @@
 //! Delivers events to a client's observers, either inline or on the callback thread.
 
 use super::callbacks::run_later;
-use crate::observers::observer::{Observed, Observer, What};
+use crate::observers::observer::{EventKind, LockEvent, Observer};
 use crate::world::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
@@ -24,7 +24,7 @@ pub(crate) struct Observers {
 impl Observers {
     pub(crate) fn new(observers: Vec<Arc<dyn Observer>>) -> Observers {
         let (inline, queued): (Vec<_>, Vec<_>) =
-            observers.into_iter().partition(|observer| observer.is_prompt());
+            observers.into_iter().partition(|observer| observer.is_inline());
         Observers {
             #[cfg(feature = "tracing")]
             want_spans: inline.iter().chain(&queued).any(|observer| observer.wants_spans()),
@@ -38,8 +38,8 @@ impl Observers {
         self.inline.is_empty() && self.queued.is_empty()
     }
 
-    /// Reports a [`What::Capacity`], unless one was reported for this resource recently.
-    pub(super) fn report_capacity(&self, event: Observed, now: Instant) {
+    /// Reports a [`EventKind::Capacity`], unless one was reported for this resource recently.
+    pub(super) fn report_capacity(&self, event: LockEvent, now: Instant) {
         let mut last = self.last_capacity_reports.locked();
         last.retain(|_, at| now.since(*at) < CAPACITY_REPORT_INTERVAL);
         let is_due = !last.contains_key(&event.resource);
@@ -52,7 +52,7 @@ impl Observers {
         }
     }
 
-    pub(super) fn report(&self, event: Observed) {
+    pub(super) fn report(&self, event: LockEvent) {
         self.inline.iter().for_each(|observer| call_observer(&**observer, &event));
         if !self.queued.is_empty() {
             let queued = Arc::clone(&self.queued);
@@ -64,8 +64,8 @@ impl Observers {
 }
 
 /// Catches a panic, which the panic hook reports, so that locks and other observers are unaffected.
-fn call_observer(observer: &dyn Observer, event: &Observed) {
-    let _ = catch_unwind(AssertUnwindSafe(|| observer.saw(event)));
+fn call_observer(observer: &dyn Observer, event: &LockEvent) {
+    let _ = catch_unwind(AssertUnwindSafe(|| observer.on_event(event)));
 }
 
 /// What observers know about a hold. Prevents reporting its end twice.
@@ -79,16 +79,18 @@ pub(super) enum ReportState {
 
 impl ReportState {
     /// Returns the event to report, or `None` if it would report the end of the hold again.
-    pub(super) fn advance(&mut self, kind: What) -> Option<What> {
+    pub(super) fn advance(&mut self, kind: EventKind) -> Option<EventKind> {
         let (next, kind) = match (*self, kind) {
-            (ReportState::Holding, What::Lost(reason)) => (ReportState::Lost, What::Lost(reason)),
-            (ReportState::Holding, kind @ (What::Detached | What::Released(_))) => {
+            (ReportState::Holding, EventKind::Lost(reason)) => {
+                (ReportState::Lost, EventKind::Lost(reason))
+            }
+            (ReportState::Holding, kind @ (EventKind::Detached | EventKind::Released(_))) => {
                 (ReportState::Finished, kind)
             }
-            (ReportState::Lost, What::Released(result)) => {
-                (ReportState::Finished, What::LetGo(result))
+            (ReportState::Lost, EventKind::Released(result)) => {
+                (ReportState::Finished, EventKind::LetGo(result))
             }
-            (_, What::Lost(_) | What::Detached | What::Released(_)) => return None,
+            (_, EventKind::Lost(_) | EventKind::Detached | EventKind::Released(_)) => return None,
             (state, kind) => (state, kind),
         };
         *self = next;
@@ -99,9 +101,9 @@ impl ReportState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::{LostWhy, Released};
+    use crate::outcome::{LossReason, Released};
 
-    fn reported(kinds: impl IntoIterator<Item = What>) -> Vec<String> {
+    fn reported(kinds: impl IntoIterator<Item = EventKind>) -> Vec<String> {
         let mut state = ReportState::Holding;
         kinds
             .into_iter()
@@ -112,13 +114,13 @@ mod tests {
 
     #[test]
     fn end_of_hold_is_reported_once() {
-        let released = || What::Released(Ok(Released::Released));
-        let lost = || What::Lost(LostWhy::Expired);
+        let released = || EventKind::Released(Ok(Released::Released));
+        let lost = || EventKind::Lost(LossReason::Expired);
         assert_eq!(
             reported([lost(), released(), released()]),
             ["Lost(Expired)", "LetGo(Ok(Released))"]
         );
         assert_eq!(reported([released(), lost()]), ["Released(Ok(Released))"]);
-        assert_eq!(reported([What::Detached, released()]), ["Detached"]);
+        assert_eq!(reported([EventKind::Detached, released()]), ["Detached"]);
     }
 }

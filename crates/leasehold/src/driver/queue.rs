@@ -6,7 +6,7 @@ use super::timers::TimerKey;
 use super::{Driver, callbacks, deadlines, shutdown_error};
 use crate::engine::{DeferEvents, Operation, Request, map_error};
 use crate::error::Error;
-use crate::observers::observer::{Observed, What};
+use crate::observers::observer::{EventKind, LockEvent};
 use crate::outcome::{Failure, Released};
 use crate::world::Unpoisoned;
 use leasehold_core::{
@@ -157,14 +157,14 @@ impl QueueStep<'_> {
             self.state.machine.leave(now, ticket);
             return None;
         }
-        self.report_attempt(now, What::Attempt);
+        self.report_attempt(now, EventKind::Attempt);
         Some(ticket)
     }
 
     /// Removes a task that stopped waiting.
     pub(super) fn leave(&mut self, ticket: Ticket) {
         if let Some(task) = self.state.machine.leave(self.now, ticket) {
-            self.report_attempt(task.joined_at, What::Failed(Failure::Cancelled));
+            self.report_attempt(task.joined_at, EventKind::Failed(Failure::Cancelled));
         }
     }
 
@@ -183,7 +183,7 @@ impl QueueStep<'_> {
             self.state.machine.handle(self.now, hold.claim, Input::Release);
             return false;
         }
-        self.state.machine.give_back(self.now, hold.claim, used)
+        self.state.machine.release(self.now, hold.claim, used)
     }
 
     /// Releases every claim, for a shutdown.
@@ -282,7 +282,7 @@ impl QueueStep<'_> {
             self.state.machine.handle(
                 self.now,
                 claim,
-                Input::Reply(request.no, map_error(reply, |error| error.about(resource))),
+                Input::Reply(request.no, map_error(reply, |error| error.with_resource(resource))),
             );
         }
     }
@@ -294,7 +294,7 @@ impl QueueStep<'_> {
                 let waited = self.now.since(task.joined_at);
                 hold.lock().waited = waited;
                 self.set_hold(claim, Some(Arc::clone(&hold)));
-                self.report(claim, (waited, None), What::Granted(token));
+                self.report(claim, (waited, None), EventKind::Granted(token));
                 self.effects.results.push((task, Ok(hold)));
             }
             QueueEvent::Failed { task, why: reason } => {
@@ -305,11 +305,11 @@ impl QueueStep<'_> {
                 } else {
                     hold::to_failure(&reason, self.queue.waits)
                 };
-                self.report_attempt(task.joined_at, What::Failed(failure));
+                self.report_attempt(task.joined_at, EventKind::Failed(failure));
                 self.effects.results.push((task, Err(reason)));
             }
             QueueEvent::PassedOn(claim) => {
-                self.report_claim(claim, What::Released(Ok(Released::Released)));
+                self.report_claim(claim, EventKind::Released(Ok(Released::Released)));
                 if let Some(hold) = self.set_hold(claim, None) {
                     hold.set_deadline(None);
                     self.effects.callbacks_to_drop.append(&mut hold.lock().on_lost);
@@ -376,7 +376,7 @@ impl QueueStep<'_> {
         self.driver.remove_claim(id, claim.is_ending);
     }
 
-    pub(super) fn report_claim(&self, id: ClaimId, kind: What) {
+    pub(super) fn report_claim(&self, id: ClaimId, kind: EventKind) {
         let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else { return };
         match &claim.hold {
             Some(hold) => self.report_hold(hold, kind),
@@ -384,7 +384,7 @@ impl QueueStep<'_> {
         }
     }
 
-    fn report_hold(&self, hold: &ActiveHold, kind: What) {
+    fn report_hold(&self, hold: &ActiveHold, kind: EventKind) {
         if self.driver.observers.is_empty() {
             return;
         }
@@ -394,7 +394,7 @@ impl QueueStep<'_> {
         }
     }
 
-    fn report_attempt(&self, joined_at: Instant, kind: What) {
+    fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
         if let Some(claim) = self.state.last_claim {
             self.report(claim, (self.now.since(joined_at), None), kind);
         }
@@ -404,11 +404,11 @@ impl QueueStep<'_> {
         &self,
         claim: ClaimId,
         (elapsed, release_latency): (Duration, Option<Duration>),
-        kind: What,
+        kind: EventKind,
     ) {
         if !self.driver.observers.is_empty() {
             let resource = self.queue.spec.resource.clone();
-            self.driver.observers.report(Observed {
+            self.driver.observers.report(LockEvent {
                 resource,
                 claim,
                 after: elapsed,
@@ -438,7 +438,7 @@ impl QueueStep<'_> {
             }
         }
         if let Some(claim) = near_max_hold {
-            self.report_claim(claim, What::NearMaxHold);
+            self.report_claim(claim, EventKind::NearMaxHold);
         }
     }
 

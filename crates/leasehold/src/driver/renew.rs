@@ -4,15 +4,19 @@ use super::Driver;
 use super::hold::ActiveHold;
 use crate::engine::{Operation, Request};
 use crate::error::Error;
-use leasehold_core::{HoldPolicy, LeaseTerms, RenewReply, Want};
+use leasehold_core::{HoldPolicy, LeaseTerms, PermitRequest, RenewReply};
 use std::time::Duration;
 
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Driver {
     /// Returns the permit request of a renewal that keeps all permits.
-    pub(crate) fn all_held_permits(&self) -> Want {
-        if self.engine.capabilities().permits { Want::AS_HELD } else { Want::ALL_OF_ONE }
+    pub(crate) fn all_held_permits(&self) -> PermitRequest {
+        if self.engine.capabilities().permits {
+            PermitRequest::AS_HELD
+        } else {
+            PermitRequest::MUTEX
+        }
     }
 
     /// Sends a renewal and waits for its reply.
@@ -21,17 +25,17 @@ impl Driver {
         let reply = self.call(RENEW_TIMEOUT, |deadline| {
             self.replies.renew(&*self.engine, Request { deadline, ..request })
         });
-        reply.await.map_err(|error| error.about(&resource))
+        reply.await.map_err(|error| error.with_resource(&resource))
     }
 
     /// Keeps one permit of a hold, and releases the others.
     pub(crate) async fn downgrade(&self, hold: &ActiveHold) -> Result<(), Error> {
         let spec = &hold.queue.spec;
-        let one_permit =
-            Want::new(1, spec.permits.capacity()).filter(|one_permit| !one_permit.is_exclusive());
+        let one_permit = PermitRequest::new(1, spec.permits.capacity())
+            .filter(|one_permit| !one_permit.is_exclusive());
         let Some(one_permit) = one_permit else {
             let message = "a mutex cannot be downgraded: use a read-write lock or a semaphore";
-            return Err(Error::config(message).about(&spec.resource));
+            return Err(Error::config(message).with_resource(&spec.resource));
         };
         let renewal = Operation::Renew { detached: false, tokens: 0 };
         let request =
@@ -41,7 +45,9 @@ impl Driver {
                 hold.lock().permits = one_permit;
                 Ok(())
             }
-            RenewReply::Lost => Err(Error::lost("the lease was lost").about(&spec.resource)),
+            RenewReply::Lost => {
+                Err(Error::lost("the lease was lost").with_resource(&spec.resource))
+            }
         }
     }
 }
@@ -51,6 +57,6 @@ pub(crate) fn lease_terms(policy: &HoldPolicy) -> LeaseTerms {
         ttl: policy.ttl,
         lock_delay: policy.lock_delay,
         place_life: policy.place_life(),
-        place_margin: policy.beat(),
+        place_margin: policy.heartbeat_interval(),
     }
 }

@@ -1,6 +1,6 @@
 //! A timer queue, which schedules the ticks of lock queues.
 
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -74,7 +74,7 @@ impl<T> Timers<T> {
     }
 
     /// Calls `on_due` for each due item, forever. Inserting an earlier timer must notify `changed`.
-    pub(crate) async fn run(&self, runtime: &World, changed: &Notify, on_due: impl Fn(T)) {
+    pub(crate) async fn run(&self, runtime: &Runtime, changed: &Notify, on_due: impl Fn(T)) {
         loop {
             while let Some(item) = self.pop_due(runtime.now()) {
                 on_due(item);

@@ -73,7 +73,7 @@ impl Driver {
                     return Ok(current);
                 }
                 Ok(_) => round_start + interval,
-                Err(error) if error.is_permanent() => return Err(error.about(resource)),
+                Err(error) if error.is_permanent() => return Err(error.with_resource(resource)),
                 Err(_) => self.runtime.now() + interval.max(MIN_RETRY_INTERVAL),
             };
             let runtime = self.runtime.clone();
@@ -87,7 +87,9 @@ impl Driver {
 
     fn poll_interval(&self, unchanged_for: Duration) -> Duration {
         // Stores that charge per request also have a longer heartbeat interval.
-        if self.engine.capabilities().longest_beat > HoldPolicy::LONGEST_BEAT {
+        if self.engine.capabilities().max_heartbeat_interval()
+            > HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL
+        {
             return COSTLY_POLL_INTERVAL;
         }
         (unchanged_for / 4).clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)

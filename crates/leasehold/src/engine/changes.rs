@@ -2,7 +2,7 @@
 
 use super::Inspection;
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// `subscribe_and_read` must subscribe before it reads, so that no change is missed.
 pub(crate) async fn wait_for_change<F>(
-    runtime: &World,
+    runtime: &Runtime,
     previous: &Inspection,
     subscribe_and_read: impl Fn() -> F,
 ) -> Result<Inspection, Error>
@@ -35,7 +35,9 @@ where
         // A lease expires without a notification.
         let remaining = lock.holders.iter().filter_map(|holder| holder.lease_left).min();
         let now = runtime.now();
-        runtime.until(remaining.map_or(Instant::FAR, |remaining| now + remaining), change).await;
+        runtime
+            .timeout_at(remaining.map_or(Instant::FAR, |remaining| now + remaining), change)
+            .await;
         runtime.sleep_until(now + MIN_READ_INTERVAL).await;
     }
 }

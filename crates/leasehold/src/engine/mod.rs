@@ -12,20 +12,26 @@ pub(crate) use pending_replies::PendingReplies;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::table::{ClaimView, HoldState};
 use leasehold_core::{
-    ClaimId, Durability, HoldPolicy, Instant, LeaseTerms, ReqNo, ResourceName, Token, Want,
+    ClaimId, Durability, HoldPolicy, Instant, PermitRequest, ResourceName, Token,
 };
 use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
-pub use leasehold_core::Operation;
+pub use leasehold_core::{
+    Block, Blocker, ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, Operation, ReleaseMode,
+    ReleaseReply, RenewReply, Renewed, ReqNo, access, table,
+};
+
+#[doc(hidden)]
+pub use EngineFuture as Answer;
 
 /// The future of a call that belongs to no claim.
-pub type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'static>>;
+pub type EngineFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'static>>;
 
 /// The reply to a [`Request`].
 pub type Reply = leasehold_core::Reply<Error>;
@@ -44,7 +50,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Permits.** Clients may disagree about how many permits a resource has. While it has claims,
 /// the number in use applies: an exclusive claim waits for all of them, and any other claim gets as
 /// many as it requests, up to all. A semaphore never shares the permits of a read-write lock: see
-/// [`Want::permits_of`]. The engine reports a mismatch with [`EventSender::on_capacity`].
+/// [`PermitRequest::permits_of`]. The engine reports a mismatch with [`EventSender::on_capacity`].
 ///
 /// **Clocks.** A lease expires only by the store's clock, or by a duration measured on a single
 /// client's clock, never by a client's wall clock. An engine never computes a deadline.
@@ -85,21 +91,21 @@ pub trait Engine: Send + Sync + fmt::Debug {
     }
 
     /// Reads the holders and the waiters of a resource. Writes nothing.
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection>;
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection>;
 
     /// Reads every resource that a Leasehold client holds or waits for, sorted by name. Must not
     /// scan unrelated keys.
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>>;
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>>;
 
     /// Like [`Engine::list`], plus the clients' usage reports if this store has them. For monitors.
-    fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
+    fn list_with_usage(&self, deadline: Instant) -> EngineFuture<(Vec<Inspection>, Option<Usage>)> {
         let list = self.list(deadline);
         Box::pin(async move { Ok((list.await?, None)) })
     }
 
     /// Returns a string that changes when the store may have lost its data, as in a flush or a
     /// restart. `None` if the store cannot detect that. For monitors.
-    fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
+    fn generation(&self, deadline: Instant) -> EngineFuture<Option<String>> {
         let _ = deadline;
         Box::pin(std::future::ready(Ok(None)))
     }
@@ -107,7 +113,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Waits until the holders of a resource differ from those in `previous`, and returns them.
     /// Completes immediately if they already do. Implement it if the store has change
     /// notifications, so that the library need not poll. Dropping the future cancels the wait.
-    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         let _ = (resource, previous);
         unsupported(self.capabilities().name, "this store does not notify its clients of changes")
     }
@@ -119,14 +125,14 @@ pub trait Engine: Send + Sync + fmt::Debug {
         resource: ResourceName,
         permits: u32,
         deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         let _ = (resource, permits, deadline);
         unsupported(self.capabilities().name, "this store grants a lock to one holder at a time")
     }
 
     /// Deletes the stored data of a free lock. Call it only for a name that is never used again,
     /// since a store may need that data to keep the lock's tokens increasing.
-    fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
         let _ = (resource, deadline);
         Box::pin(std::future::ready(Ok(())))
     }
@@ -151,7 +157,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Atomically applies a request to the store's [access record](leasehold_core::access). Only
     /// for stores that can arbitrate a fallback, by deciding which store is in use; others fail.
-    fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
+    fn access(&self, request: AccessRequest, deadline: Instant) -> EngineFuture<AccessReply> {
         let _ = (request, deadline);
         cannot_arbitrate(self.capabilities().name)
     }
@@ -159,7 +165,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Sends the queued requests, delivers their replies, removes this client's entries from the
     /// store, and closes the connections. It releases no hold. Once the future completes, the
     /// engine emits no more events, and [`send`](Engine::send) replies with an error.
-    fn close(&self) -> Answer<()>;
+    fn close(&self) -> EngineFuture<()>;
 }
 
 pub(crate) fn map_error(reply: Reply, map: impl FnOnce(Error) -> Error) -> Reply {
@@ -170,14 +176,14 @@ pub(crate) fn map_error(reply: Reply, map: impl FnOnce(Error) -> Error) -> Reply
     }
 }
 
-fn unsupported<T: Send + 'static>(engine: &'static str, message: &str) -> Answer<T> {
-    Box::pin(std::future::ready(Err(Error::unsupported(message).on(engine))))
+fn unsupported<T: Send + 'static>(engine: &'static str, message: &str) -> EngineFuture<T> {
+    Box::pin(std::future::ready(Err(Error::unsupported(message).with_engine(engine))))
 }
 
 /// The result of [`Engine::access`] on a store that cannot arbitrate a fallback.
-pub(crate) fn cannot_arbitrate(engine: &'static str) -> Answer<AccessReply> {
+pub(crate) fn cannot_arbitrate(engine: &'static str) -> EngineFuture<AccessReply> {
     let message = "this store cannot decide which of two stores is in use: the fallback must be PostgreSQL or MySQL";
-    Box::pin(std::future::ready(Err(Error::config(message).on(engine))))
+    Box::pin(std::future::ready(Err(Error::config(message).with_engine(engine))))
 }
 
 /// The features and limits of an engine. `docs/internals/store-internals.md` lists them by store.
@@ -207,11 +213,21 @@ pub struct Capabilities {
     pub durability: bool,
     /// The record of a lock stays in the store forever, also while the lock is free.
     pub keeps_free_locks: bool,
-    /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
+    #[doc(hidden)]
     pub longest_beat: Duration,
 }
 
 impl Capabilities {
+    /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
+    pub fn max_heartbeat_interval(&self) -> Duration {
+        self.longest_beat
+    }
+
+    /// Sets [`Capabilities::max_heartbeat_interval`].
+    pub fn set_max_heartbeat_interval(&mut self, interval: Duration) {
+        self.longest_beat = interval;
+    }
+
     /// Returns capabilities in which only `detached_holds` is true.
     pub const fn new(name: &'static str, reach: Reach) -> Capabilities {
         let (queue, permits, push) = (false, false, false);
@@ -228,7 +244,7 @@ impl Capabilities {
             detached_holds: true,
             durability: false,
             keeps_free_locks: false,
-            longest_beat: HoldPolicy::LONGEST_BEAT,
+            longest_beat: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
         }
     }
 
@@ -267,8 +283,8 @@ pub struct Request {
     /// Increases with each request of the claim.
     pub number: ReqNo,
     /// The requested permits. A renewal for fewer than the claim holds releases the others;
-    /// [`Want::AS_HELD`] keeps them all.
-    pub want: Want,
+    /// [`PermitRequest::AS_HELD`] keeps them all.
+    pub want: PermitRequest,
     /// The terms of its lease.
     pub terms: LeaseTerms,
     /// Where a grant or a renewal must be stored before the store confirms it.
@@ -295,7 +311,7 @@ impl Request {
             resource,
             claim,
             number,
-            want: Want::ALL_OF_ONE,
+            want: PermitRequest::MUTEX,
             terms,
             durability: Durability::Server,
             operation,
@@ -351,13 +367,20 @@ impl ClientInfo {
 #[derive(Clone, Debug)]
 pub struct Context {
     /// Clock, timers, threads and randomness.
-    pub world: World,
+    pub world: Runtime,
     /// The client id, which forms half of each of its claim ids.
     pub client: u64,
-    /// The client info that `list` and `inspect` show.
+    #[doc(hidden)]
     pub about: ClientInfo,
     /// The sender for the engine's events.
     pub events: EventSender,
+}
+
+impl Context {
+    /// The client info that `list` and `inspect` show.
+    pub fn client_info(&self) -> &ClientInfo {
+        &self.about
+    }
 }
 
 /// A snapshot of the holders and waiters of a resource.
@@ -386,7 +409,7 @@ impl Inspection {
         fn comparison_key(
             holder: &ClaimInfo,
         ) -> (Option<ClaimId>, Option<&str>, ClaimState, [bool; 2]) {
-            let known = [holder.about.is_some(), holder.token.is_some()];
+            let known = [holder.client_info().is_some(), holder.token.is_some()];
             (holder.claim, holder.foreign.as_deref(), holder.state, known)
         }
         self.holders.iter().map(comparison_key).eq(other.holders.iter().map(comparison_key))
@@ -409,16 +432,21 @@ pub struct ClaimInfo {
     pub since: Option<Duration>,
     /// The remaining time of its lease or queue entry; `None` if it never expires.
     pub lease_left: Option<Duration>,
-    /// Its client, if the store knows.
+    #[doc(hidden)]
     pub about: Option<ClientInfo>,
     /// Its state: live, detached, in cooldown, revoked or unreachable.
     pub state: ClaimState,
 }
 
 impl ClaimInfo {
+    /// Its client, if the store knows.
+    pub fn client_info(&self) -> Option<&ClientInfo> {
+        self.about.as_ref()
+    }
+
     /// Describes a holder or waiter of a [`Record`](leasehold_core::table::Record).
     pub fn new(view: &ClaimView, client_info: Option<ClientInfo>) -> ClaimInfo {
-        let state = match view.standing {
+        let state = match view.state() {
             HoldState::Live => ClaimState::Live,
             HoldState::Detached => ClaimState::Detached,
             HoldState::Cooldown => ClaimState::Cooldown,
@@ -458,19 +486,20 @@ pub enum ClaimState {
 }
 
 impl ClaimState {
-    #[allow(missing_docs, non_upper_case_globals)]
+    #[doc(hidden)]
+    #[allow(non_upper_case_globals)]
     #[deprecated = "renamed to ClaimState::Cooldown"]
     pub const Ghost: ClaimState = ClaimState::Cooldown;
 }
 
-#[allow(missing_docs)]
+#[doc(hidden)]
 #[deprecated = "renamed to ClientInfo"]
 pub type About = ClientInfo;
 
-#[allow(missing_docs)]
+#[doc(hidden)]
 #[deprecated = "renamed to ClaimInfo"]
 pub type Party = ClaimInfo;
 
-#[allow(missing_docs)]
+#[doc(hidden)]
 #[deprecated = "renamed to ClaimState"]
 pub type PartyState = ClaimState;

@@ -2,11 +2,11 @@
 
 use crate::engine::changes::{Subscribers, wait_for_change};
 use crate::engine::{
-    Answer, Capabilities, ClaimInfo, ClientInfo, Context, Engine, Event, EventSender, Inspection,
-    Operation, Reach, Reply, Request,
+    Capabilities, ClaimInfo, ClientInfo, Context, Engine, EngineFuture, Event, EventSender,
+    Inspection, Operation, Reach, Reply, Request,
 };
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::access::{AccessRecord, AccessReply, AccessRequest};
 use leasehold_core::table::{ClaimView, Outcome, RecordRequest, Table, View};
 use leasehold_core::{ClaimId, Grant, Instant, ResourceName};
@@ -149,7 +149,7 @@ impl fmt::Debug for MemoryStore {
 /// One client of a [`MemoryStore`].
 struct MemoryEngine {
     store: MemoryStore,
-    runtime: World,
+    runtime: Runtime,
     client: u64,
     events: EventSender,
 }
@@ -172,14 +172,14 @@ impl Engine for MemoryEngine {
         Some(reply)
     }
 
-    fn inspect(&self, resource: ResourceName, _deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, _deadline: Instant) -> EngineFuture<Inspection> {
         self.with_state(move |state, now| {
             let view = state.table.inspect(now, &resource);
             state.inspection(resource, view)
         })
     }
 
-    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         let (store, runtime) = (self.store.clone(), self.runtime.clone());
         Box::pin(async move {
             let subscribe_and_read = || async {
@@ -193,7 +193,7 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn list(&self, _deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, _deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.with_state(move |state, now| {
             let views = state.table.list(now);
             views.into_iter().map(|(resource, view)| state.inspection(resource, view)).collect()
@@ -205,7 +205,7 @@ impl Engine for MemoryEngine {
         resource: ResourceName,
         permits: u32,
         _deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         self.with_state(move |state, now| {
             let resized = state.table.resize(now, &resource, permits);
             state.subscribers.notify(resource.as_str());
@@ -213,11 +213,11 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn access(&self, request: AccessRequest, _deadline: Instant) -> Answer<AccessReply> {
+    fn access(&self, request: AccessRequest, _deadline: Instant) -> EngineFuture<AccessReply> {
         self.with_state(move |state, now| state.access.apply(now, &request))
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         self.store.state().disconnect(self.client);
         Box::pin(std::future::ready(Ok(())))
     }
@@ -227,7 +227,7 @@ impl MemoryEngine {
     fn with_state<T: Send + 'static>(
         &self,
         action: impl FnOnce(&mut State, Instant) -> T + Send + 'static,
-    ) -> Answer<T> {
+    ) -> EngineFuture<T> {
         let (store, runtime) = (self.store.clone(), self.runtime.clone());
         Box::pin(async move {
             store.wait_until_thawed().await?;
@@ -275,7 +275,7 @@ impl State {
         {
             events.capacity(claim, capacity);
         }
-        if let Some(claim) = self.table.to_ask_again(&resource, operation) {
+        if let Some(claim) = self.table.waiter_to_notify(&resource, operation) {
             self.notify(claim, Event::AskAgain(claim));
         }
         self.finish_request(now, outcome).into()
@@ -372,7 +372,7 @@ mod tests {
     }
 
     fn open(store: &MemoryStore, client: u64, pid: u32) -> (Requester, UnboundedReceiver<Event>) {
-        let runtime = World::with_thread("memory").unwrap();
+        let runtime = Runtime::with_thread("memory").unwrap();
         let opened = Requester::open((&runtime, client, client_info(pid)), async |context| {
             Ok(store.engine(context))
         });
@@ -389,7 +389,7 @@ mod tests {
 
     fn terms() -> LeaseTerms {
         let policy = HoldPolicy::default();
-        let (place_life, place_margin) = (policy.place_life(), policy.beat());
+        let (place_life, place_margin) = (policy.place_life(), policy.heartbeat_interval());
         LeaseTerms { ttl: policy.ttl, lock_delay: Duration::ZERO, place_life, place_margin }
     }
 
@@ -453,7 +453,7 @@ mod tests {
             let store = MemoryStore::new();
             let clone = store.clone();
             let events = EventSender::new(move |_| clone.fail(None));
-            let runtime = World::with_thread("memory").unwrap();
+            let runtime = Runtime::with_thread("memory").unwrap();
             let context = Context { world: runtime, client: CLIENT, about: client_info(1), events };
             let engine = store.engine(context);
             let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };

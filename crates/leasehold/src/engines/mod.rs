@@ -26,7 +26,7 @@ pub mod zookeeper;
 
 pub use crate::url::clean_url;
 
-use crate::engine::{Answer, Context, Engine};
+use crate::engine::{Context, Engine, EngineFuture};
 use crate::error::Error;
 use crate::url::{CredentialSource, Scheme, Url, with_comment_hint};
 use fallback::{Config, Fallback, FallbackEngine, FallbackParams};
@@ -157,7 +157,7 @@ pub(crate) async fn open_both(
     };
     let Config { first, first_name, second, timeouts, reach, local_unsafe } =
         Config::parse(&clean_url(url)?, fallback)?;
-    let open_first = Box::new(move |context| -> Answer<Arc<dyn Engine>> {
+    let open_first = Box::new(move |context| -> EngineFuture<Arc<dyn Engine>> {
         let (first, credentials) = (first.clone(), credentials.clone());
         Box::pin(async move { open_with_credentials(&first, credentials, context).await })
     });

@@ -128,7 +128,7 @@ impl SimulatedOpener {
     ) -> Result<Vec<Row>, Error> {
         let response = self.send(*link.session().await?, &statement).await;
         let rows = response.ok().and_then(|response| serde_json::from_slice(&response.body).ok());
-        rows.ok_or_else(|| Error::unavailable("the connection was lost").maybe_done())
+        rows.ok_or_else(|| Error::unavailable("the connection was lost").with_unknown_outcome())
     }
 }
 

@@ -1,5 +1,6 @@
 //! The result of one check of a store.
 
+#[doc(hidden)]
 pub mod text;
 
 use serde::Serialize;

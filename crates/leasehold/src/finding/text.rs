@@ -3,8 +3,10 @@
 use crate::url::Url;
 use std::time::Duration;
 
+pub use format_duration as humane;
+
 /// Formats a duration: 340ms, 12s, 3m 5s, 2h 1m.
-pub fn humane(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
         0 => format!("{}ms", duration.as_millis()),
@@ -82,7 +84,7 @@ mod tests {
 
     #[test]
     fn duration_has_at_most_two_units() {
-        let format_ms = |ms| humane(Duration::from_millis(ms));
+        let format_ms = |ms| format_duration(Duration::from_millis(ms));
         assert_eq!(format_ms(0), "0ms");
         assert_eq!(format_ms(999), "999ms");
         assert_eq!(format_ms(59_999), "59s");

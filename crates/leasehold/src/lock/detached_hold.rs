@@ -9,7 +9,7 @@ use crate::lock::guard::Guard;
 use crate::lock::session::ClientSession;
 use crate::outcome::Released;
 use leasehold_core::{
-    ClaimId, HoldPolicy, Instant, ReleaseMode, RenewReply, ResourceName, Token, Want,
+    ClaimId, HoldPolicy, Instant, PermitRequest, ReleaseMode, RenewReply, ResourceName, Token,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// A handle to a hold that outlives its client (see [`Guard::detach`](crate::Guard::detach)). It
 /// renews and releases the hold by its claim id.
 #[derive(Clone, Debug)]
-pub struct Claimed {
+pub struct DetachedHold {
     session: Arc<ClientSession>,
     resource: ResourceName,
     claim: ClaimId,
@@ -31,13 +31,13 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A resumed hold only detects a revocation when it renews.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Claimed {
+impl DetachedHold {
     pub(crate) fn new(
         session: Arc<ClientSession>,
         resource: ResourceName,
         claim: ClaimId,
-    ) -> Claimed {
-        Claimed { session, resource, claim }
+    ) -> DetachedHold {
+        DetachedHold { session, resource, claim }
     }
 
     /// Extends the lease to `ttl` from now, and never shortens it. Returns the deadline, or `None`
@@ -57,11 +57,11 @@ impl Claimed {
     /// Returns `None` if the claim does not hold the lock.
     ///
     /// Dropping this guard leaves the hold in the store, and [`Guard::detach`] leaves it with a
-    /// full TTL. Only [`Guard::release`] releases it, like [`Claimed::release`]. If the store has
+    /// full TTL. Only [`Guard::release`] releases it, like [`DetachedHold::release`]. If the store has
     /// lost the hold's token, the guard gets the lowest token, which a fenced resource rejects.
     ///
     /// # Errors
-    /// The errors of [`Claimed::renew`], and [`ErrorKind::Config`](crate::ErrorKind::Config) if
+    /// The errors of [`DetachedHold::renew`], and [`ErrorKind::Config`](crate::ErrorKind::Config) if
     /// this client already has a guard for the hold.
     ///
     /// # Cancel safety
@@ -70,7 +70,7 @@ impl Claimed {
         let Some(resumed) = self.renew_once(&HoldPolicy::with_ttl(ttl)).await? else {
             return Ok(None);
         };
-        let mut spec = self.session.default_spec(self.resource.clone(), Want::ALL_OF_ONE);
+        let mut spec = self.session.default_spec(self.resource.clone(), PermitRequest::MUTEX);
         spec.policy.ttl = ttl;
         self.make_guard(spec, resumed).await
     }
@@ -83,7 +83,7 @@ impl Claimed {
     ) -> Result<Option<Guard>, Error> {
         if self.session.driver().has_claim(self.claim) {
             let message = "this client has resumed that hold already";
-            return Err(Error::config(message).about(&self.resource));
+            return Err(Error::config(message).with_resource(&self.resource));
         }
         spec.resumed = Some(resumed);
         spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
@@ -149,7 +149,7 @@ impl Claimed {
         self.send_release(ReleaseMode::Own { keep: cooldown }).await
     }
 
-    /// Like [`Claimed::release_abandoned`], but retries after each error for which `retry_if`
+    /// Like [`DetachedHold::release_abandoned`], but retries after each error for which `retry_if`
     /// returns true. If a retry finds the hold gone, an earlier attempt counts as its release.
     ///
     /// # Errors
@@ -157,6 +157,7 @@ impl Claimed {
     ///
     /// # Cancel safety
     /// Dropping the future stops the retries. The store may still execute the release.
+    #[doc(hidden)]
     pub async fn release_abandoned_retrying(
         &self,
         cooldown: Duration,
@@ -183,8 +184,9 @@ impl Claimed {
     /// Reads the claim from the store. A claim that is missing there counts as detached.
     async fn read_holder(&self) -> Result<ClaimInfo, Error> {
         let inspection = self.session.driver().inspect(&self.resource).await;
-        let inspection = inspection.map_err(|error| error.about(&self.resource))?;
-        let record = inspection.holders.into_iter().find(|holder| holder.claim == Some(self.claim));
+        let inspection = inspection.map_err(|error| error.with_resource(&self.resource))?;
+        let record =
+            inspection.holders.into_iter().rfind(|holder| holder.claim == Some(self.claim));
         Ok(record.unwrap_or(ClaimInfo { state: ClaimState::Detached, ..ClaimInfo::default() }))
     }
 
@@ -198,6 +200,6 @@ impl Claimed {
         let reply = driver.call(RELEASE_TIMEOUT, |deadline| {
             driver.replies().release(&**driver.engine(), Request { deadline, ..request })
         });
-        reply.await.map(reply_to_released).map_err(|error| error.about(&self.resource))
+        reply.await.map(reply_to_released).map_err(|error| error.with_resource(&self.resource))
     }
 }

@@ -4,7 +4,8 @@ use crate::driver::HoldState;
 use crate::error::Error;
 use crate::fence::Fence;
 use crate::lock::session::SharedHold;
-use crate::outcome::{GuardState, LostWhy, Released};
+use crate::outcome::{GuardState, LossReason, Released};
+use crate::world::StdInstant;
 use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, HoldPolicy, Instant, ResourceName, Token};
 use std::fmt;
@@ -120,6 +121,25 @@ impl Guard {
         self.hold.active.deadline().unwrap_or_else(|| self.hold.active.lock().last_deadline)
     }
 
+    /// Returns the deadline on the clock of `std`, for a timeout of your own. It is never later
+    /// than [`Guard::deadline`], and has passed once the hold has ended. That clock may stop during
+    /// a suspend, so call this again for each step.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = leasehold::Client::connect("memory:").await?;
+    /// let guard = client.mutex("order:123")?.acquire().await?;
+    /// tokio::time::timeout_at(guard.std_deadline().into(), async { /* one request */ }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn std_deadline(&self) -> StdInstant {
+        // The clock is read first, so that a pause between the two reads makes the result earlier.
+        StdInstant::now() + self.remaining()
+    }
+
     /// Checks that at least `min_remaining` of the lease is left. Call it before each step that two
     /// processes must not do at once.
     ///
@@ -135,7 +155,7 @@ impl Guard {
             GuardState::Released => "the lease was released",
             GuardState::Held | GuardState::InDoubt => "too little of the lease is left",
         };
-        Err(Error::lost(message).about(self.resource()))
+        Err(Error::lost(message).with_resource(self.resource()))
     }
 
     /// Returns a statement for your own transaction in the database that stores the locks. It fails
@@ -154,8 +174,8 @@ impl Guard {
         let Some(sql) = engine.transaction_check() else {
             let message = "this store is not an SQL database: use the fencing token instead";
             return Err(Error::unsupported(message)
-                .on(engine.capabilities().name)
-                .about(self.resource()));
+                .with_engine(engine.capabilities().name)
+                .with_resource(self.resource()));
         };
         Ok(TransactionCheck {
             sql,
@@ -168,7 +188,7 @@ impl Guard {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn lost(&self) -> LostWhy {
+    pub async fn lost(&self) -> LossReason {
         self.hold.active.wait_for(|state| state.lost).await
     }
 
@@ -191,7 +211,7 @@ impl Guard {
     /// Runs `callback` once on the callback thread when the hold is lost, or if it already is.
     ///
     /// If `callback` owns a clone of the guard, that clone keeps the lock held until it is lost.
-    pub fn on_lost(&self, callback: impl FnOnce(LostWhy) + Send + 'static) {
+    pub fn on_lost(&self, callback: impl FnOnce(LossReason) + Send + 'static) {
         self.hold.active.on_lost(Box::new(callback));
     }
 
@@ -264,7 +284,7 @@ impl Guard {
     pub fn set_min_hold(&self, min_hold: Duration) -> Result<(), Error> {
         let mut policy = HoldPolicy::default();
         policy.min_hold = min_hold;
-        policy.check().map_err(|error| Error::from(error).about(self.resource()))?;
+        policy.check().map_err(|error| Error::from(error).with_resource(self.resource()))?;
         self.hold.driver().set_min_hold(&self.hold.active, min_hold);
         Ok(())
     }
@@ -303,7 +323,7 @@ impl Guard {
     }
 
     /// Leaves the hold in the store, to be renewed or released by its claim id, from any process
-    /// ([`Client::claimed`](crate::Client::claimed)). The full TTL is in force when this returns.
+    /// ([`Client::detached_hold`](crate::Client::detached_hold)). The full TTL is in force when this returns.
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if other clones of the guard exist,
@@ -319,11 +339,12 @@ impl Guard {
         };
         if !hold.driver().engine().capabilities().detached_holds {
             let message = "with a fallback, a lock cannot outlive its process: no other process would renew its access lease";
-            return Err(Error::unsupported(message).about(hold.active.resource()));
+            return Err(Error::unsupported(message).with_resource(hold.active.resource()));
         }
         hold.driver().detach(&hold.active);
         let deadline = hold.active.wait_for(detach_result).await.map_err(|reason| {
-            Error::lost(format!("the lease was lost: {reason}")).about(hold.active.resource())
+            Error::lost(format!("the lease was lost: {reason}"))
+                .with_resource(hold.active.resource())
         })?;
         let active = &hold.active;
         Ok(Detached {
@@ -335,11 +356,11 @@ impl Guard {
     }
 }
 
-fn detach_result(state: &mut HoldState) -> Option<Result<Instant, LostWhy>> {
+fn detach_result(state: &mut HoldState) -> Option<Result<Instant, LossReason>> {
     if state.detached {
         return Some(Ok(state.last_deadline));
     }
-    let loss = state.lost.or(state.done.then_some(LostWhy::Store));
+    let loss = state.lost.or(state.done.then_some(LossReason::Store));
     loss.map(Err)
 }
 

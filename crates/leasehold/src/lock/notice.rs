@@ -8,7 +8,7 @@ use leasehold_core::{ClaimId, ResourceName};
 
 const PREFIX: &str = ResourceName::NOTICE;
 
-/// A fact about a claim, from [`Client::post`](crate::Client::post).
+/// A fact about a claim, from [`Client::publish_notice`](crate::Client::publish_notice).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Notice {
@@ -25,10 +25,10 @@ pub enum Notice {
     Blocked,
 }
 
-/// A monitor's snapshot of a store, from [`Client::survey`](crate::Client::survey).
+/// A monitor's snapshot of a store, from [`Client::snapshot`](crate::Client::snapshot).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-pub struct Survey {
+pub struct StoreSnapshot {
     /// The result of [`Client::list`](crate::Client::list).
     pub locks: Vec<Inspection>,
     /// The current notices, each with the claim that published it.
@@ -69,16 +69,16 @@ impl Notice {
     }
 }
 
-impl Survey {
+impl StoreSnapshot {
     /// Separates the notices of a store from its locks.
-    pub(crate) fn from_locks(mut locks: Vec<Inspection>) -> Survey {
+    pub(crate) fn from_locks(mut locks: Vec<Inspection>) -> StoreSnapshot {
         let mut notices = Vec::new();
         locks.retain_mut(|lock| {
             let Some(name) = lock.resource.as_str().strip_prefix(PREFIX) else { return true };
             notices.extend(Notice::parse(name).zip(lock.holders.pop()));
             false
         });
-        Survey { locks, notices, ..Survey::default() }
+        StoreSnapshot { locks, notices, ..StoreSnapshot::default() }
     }
 }
 
@@ -99,7 +99,7 @@ mod tests {
         };
 
         let names = notices.iter().map(|notice| notice.lock_name(7)).chain(others);
-        let snapshot = Survey::from_locks(names.map(held).collect());
+        let snapshot = StoreSnapshot::from_locks(names.map(held).collect());
 
         assert_eq!(snapshot.notices, notices.map(|notice| (notice, ClaimInfo::default())));
         assert_eq!(snapshot.locks, [held("order:1".into())]);

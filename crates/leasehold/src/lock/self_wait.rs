@@ -1,7 +1,7 @@
 //! Warns when a task waits for a lock that it already holds (feature `tracing`).
 
 use crate::driver::ActiveHold;
-use crate::world::{TaskKey, Unpoisoned, World};
+use crate::world::{Runtime, TaskKey, Unpoisoned};
 use futures_util::future::{Either, select};
 use leasehold_core::ResourceName;
 use rustc_hash::FxHashMap;
@@ -18,7 +18,7 @@ pub(crate) struct HeldByTask {
 impl HeldByTask {
     /// Records a hold of the calling task, and returns the key for [`HeldByTask::remove`].
     pub(crate) fn add(&self, active: &Arc<ActiveHold>) -> TaskKey {
-        let task = World::current_task();
+        let task = Runtime::current_task();
         self.holds_by_task.locked().insert((task, active.resource().clone()), Arc::clone(active));
         task
     }
@@ -32,11 +32,11 @@ impl HeldByTask {
         &self,
         resource: &ResourceName,
         delay: Duration,
-        runtime: &World,
+        runtime: &Runtime,
         acquire: F,
     ) -> F::Output {
         let acquire = pin!(acquire);
-        let key = (World::current_task(), resource.clone());
+        let key = (Runtime::current_task(), resource.clone());
         if !self.is_held(&key, runtime) {
             return acquire.await;
         }
@@ -53,7 +53,7 @@ impl HeldByTask {
         }
     }
 
-    fn is_held(&self, key: &(TaskKey, ResourceName), runtime: &World) -> bool {
+    fn is_held(&self, key: &(TaskKey, ResourceName), runtime: &Runtime) -> bool {
         let deadline = self.holds_by_task.locked().get(key).and_then(|active| active.deadline());
         deadline.is_some_and(|deadline| deadline > runtime.now())
     }

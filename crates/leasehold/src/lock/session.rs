@@ -2,13 +2,13 @@
 
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
-use crate::lock::detached_hold::Claimed;
+use crate::lock::detached_hold::DetachedHold;
 #[cfg(feature = "tracing")]
 use crate::lock::spans::{AcquireSpan, record_hold_outcome};
 use crate::outcome::{GuardState, Released};
 use crate::weak_map::WeakMap;
-use crate::world::{ThreadKey, Unpoisoned, World};
-use leasehold_core::{Durability, HoldPolicy, Instant, ResourceName, Want};
+use crate::world::{Runtime, ThreadKey, Unpoisoned};
+use leasehold_core::{Durability, HoldPolicy, Instant, PermitRequest, ResourceName};
 use std::fmt;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
@@ -49,13 +49,13 @@ impl Owner {
     /// Creates a unique owner.
     #[allow(clippy::new_without_default, reason = "two defaults would not be equal")]
     pub fn new() -> Owner {
-        Owner(OwnerId::Value(crate::world::World::unique()))
+        Owner(OwnerId::Value(crate::world::Runtime::unique_id()))
     }
 
     /// Returns the calling thread as an owner. Only for blocking code, since an async task may move
     /// to another thread at any await.
     pub fn current_thread() -> Owner {
-        Owner(OwnerId::Thread(World::current_thread()))
+        Owner(OwnerId::Thread(Runtime::current_thread()))
     }
 }
 
@@ -74,9 +74,11 @@ impl ClientSession {
         &self.driver
     }
 
-    pub(crate) fn default_spec(&self, resource: ResourceName, permits: Want) -> LockSpec {
+    pub(crate) fn default_spec(&self, resource: ResourceName, permits: PermitRequest) -> LockSpec {
         let mut policy = HoldPolicy::default();
-        policy.longest_beat = self.driver.engine().capabilities().longest_beat;
+        policy.set_max_heartbeat_interval(
+            self.driver.engine().capabilities().max_heartbeat_interval(),
+        );
         LockSpec {
             resource,
             permits,
@@ -111,7 +113,7 @@ impl ClientSession {
         #[cfg(feature = "tracing")]
         let acquire = self.held_by_task.warn_on_self_wait(
             &lock.resource,
-            lock.policy.beat(),
+            lock.policy.heartbeat_interval(),
             self.driver.runtime(),
             acquire,
         );
@@ -143,12 +145,12 @@ impl ClientSession {
         let capabilities = self.driver.engine().capabilities();
         if policy.durability != Durability::Server && !capabilities.durability {
             let message = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; in other stores, durability depends on the server's configuration";
-            return Err(Error::unsupported(message).on(capabilities.name));
+            return Err(Error::unsupported(message).with_engine(capabilities.name));
         }
         // A pushed grant may arrive up to two heartbeats after the request that starts its lease.
         let start = Instant::from_nanos(0);
         let entry_deadline = self.driver.timing().deadline(start, policy.place_life());
-        if entry_deadline.since(start) > policy.beat() * 2 {
+        if entry_deadline.since(start) > policy.heartbeat_interval() * 2 {
             return Ok(());
         }
         Err(Error::config(format!(
@@ -170,7 +172,7 @@ impl ClientSession {
         }
         let message = "this owner holds fewer permits of the lock already, and would wait for itself: \
                    release them first";
-        Err(Error::config(message).about(&spec.resource))
+        Err(Error::config(message).with_resource(&spec.resource))
     }
 
     fn register_owner(&self, owner: Owner, hold: &Arc<SharedHold>) {
@@ -225,7 +227,7 @@ impl fmt::Debug for ClientSession {
 }
 
 /// True if a hold of `held` already satisfies a request for `wanted`.
-fn covers(held: Want, wanted: Want) -> bool {
+fn covers(held: PermitRequest, wanted: PermitRequest) -> bool {
     held.is_exclusive() || (!wanted.is_exclusive() && wanted.permits() <= held.permits())
 }
 
@@ -289,7 +291,7 @@ impl SharedHold {
             Some(reason) => format!("the lease was lost: {reason}"),
             None => "the lease was released".into(),
         };
-        Error::lost(message).about(self.active.resource())
+        Error::lost(message).with_resource(self.active.resource())
     }
 
     /// Releases a hold that was never used, without a `min_hold` cooldown.
@@ -305,7 +307,7 @@ impl SharedHold {
             return released;
         }
         let (session, resource) = (Arc::clone(&self.session), self.active.resource().clone());
-        Claimed::new(session, resource, self.active.claim).release().await
+        DetachedHold::new(session, resource, self.active.claim).release().await
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::driver::{ActiveHold, LockSpec, WaitLimit};
 use crate::error::Error;
 use crate::observers::outcome_labels;
-use crate::outcome::LostWhy;
-use leasehold_core::{Released, Want};
+use crate::outcome::LossReason;
+use leasehold_core::{PermitRequest, Released};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::field::Empty;
@@ -73,7 +73,7 @@ impl Drop for AcquireSpan {
 pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
     let state = hold.lock();
     let loss = match (state.lost, &state.released) {
-        (Some(LostWhy::Ended), _) => Some("max_hold"),
+        (Some(LossReason::Ended), _) => Some("max_hold"),
         (Some(reason), _) => Some(outcome_labels::loss_label(reason)),
         (None, Some(Released::Expired)) => Some("expired"),
         (None, Some(Released::Gone | Released::Taken(_))) => Some("store"),
@@ -94,11 +94,11 @@ fn mark_failed(span: &Span, cause: &'static str) {
     span.record("otel.status_code", "ERROR").record("error.type", cause);
 }
 
-fn lock_kind(request: Want) -> &'static str {
+fn lock_kind(request: PermitRequest) -> &'static str {
     match request.capacity() {
         1 => "mutex",
-        Want::READERS if request.is_exclusive() => "write",
-        Want::READERS => "read",
+        PermitRequest::READERS if request.is_exclusive() => "write",
+        PermitRequest::READERS => "read",
         _ => "semaphore",
     }
 }

@@ -1,7 +1,7 @@
 //! Connects to hosts with several addresses, some of which may not respond.
 
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
@@ -123,7 +123,7 @@ pub(crate) fn causes<'a>(
 /// A handshake takes many round trips, so a single timeout would either rule out a distant store or
 /// be slow to detect a dead one. Any wake-up of `attempt` counts as progress.
 pub(crate) async fn with_stall_timeout<F: Future>(
-    world: &World,
+    world: &Runtime,
     step_timeout: Duration,
     attempt: F,
 ) -> Option<F::Output> {
@@ -155,7 +155,7 @@ pub(crate) async fn with_stall_timeout<F: Future>(
 /// # Errors
 /// The error of the attempt that failed last.
 pub(crate) async fn first_success<T, E, F>(
-    world: &World,
+    world: &Runtime,
     attempts: impl IntoIterator<Item = F>,
 ) -> Option<Result<T, E>>
 where
@@ -195,7 +195,7 @@ mod tests {
         let mut queue = Vec::new();
         loop {
             let connecting = TcpStream::connect(listener.local_addr().unwrap());
-            match World::within(Duration::from_millis(100), connecting).await {
+            match Runtime::timeout(Duration::from_millis(100), connecting).await {
                 Some(connected) => queue.push(connected.unwrap()),
                 None => return (listener, queue),
             }
@@ -217,7 +217,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshake_succeeds_and_stalled_one_times_out() {
-        let (world, second) = (World::with_thread("dial").unwrap(), Duration::from_secs(1));
+        let (world, second) = (Runtime::with_thread("dial").unwrap(), Duration::from_secs(1));
         let handshake = async |steps: &[u32]| {
             for seconds in steps {
                 world.sleep(second * *seconds).await;
@@ -230,7 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn silent_address_does_not_block_next_one() {
-        let world = World::with_thread("dial").unwrap();
+        let world = Runtime::with_thread("dial").unwrap();
         let (silent, _queue) = silent_listener().await;
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [&silent, &server].map(|listener| listener.local_addr().unwrap());
@@ -243,7 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn failure_starts_next_attempt_and_last_error_wins() {
-        let world = World::with_thread("dial").unwrap();
+        let world = Runtime::with_thread("dial").unwrap();
         // Its timers never fire, so the attempt delay never elapses.
         world.stop();
         let attempts = [Err("first"), Err("last")].map(ready);

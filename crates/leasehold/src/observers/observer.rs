@@ -1,7 +1,7 @@
 //! The observer of a client's locks, and its events.
 
 use crate::error::Error;
-use crate::outcome::{Failure, LostWhy, Released};
+use crate::outcome::{Failure, LossReason, Released};
 use leasehold_core::{ClaimId, ResourceName, Token};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,24 +9,26 @@ use std::time::Duration;
 /// Receives all events of a client's locks.
 ///
 /// A separate thread delivers the events in order. A slow observer delays later events, but never a
-/// lock. Panics are caught. With [`Observer::is_prompt`], an observer is called inline instead.
+/// lock. Panics are caught. With [`Observer::is_inline`], an observer is called inline instead.
 ///
-/// Each attempt begins with [`What::Attempt`] and ends with one [`What::Granted`] or
-/// [`What::Failed`]. Each grant ends with one [`What::Released`], [`What::Lost`] or
-/// [`What::Detached`]. If a grant comes too late, the acquire makes another attempt.
+/// Each attempt begins with [`EventKind::Attempt`] and ends with one [`EventKind::Granted`] or
+/// [`EventKind::Failed`]. Each grant ends with one [`EventKind::Released`], [`EventKind::Lost`] or
+/// [`EventKind::Detached`]. If a grant comes too late, the acquire makes another attempt.
 pub trait Observer: Send + Sync {
     /// Receives one event.
-    fn saw(&self, event: &Observed);
+    fn on_event(&self, event: &LockEvent) {
+        self.saw(event);
+    }
 
-    /// Returns true if [`Observer::saw`] must be called inline, on the thread that causes the
+    /// Returns true if [`Observer::on_event`] must be called inline, on the thread that causes the
     /// event. That thread may drive all locks. The client reads this once, when it connects.
     ///
-    /// Return true only if [`Observer::saw`] never blocks, takes well under a microsecond, and
+    /// Return true only if [`Observer::on_event`] never blocks, takes well under a microsecond, and
     /// never calls this library: the driver holds its mutexes during the call, so all locks of the
     /// client wait. Several threads may call it concurrently. The events of one claim arrive in
     /// order.
-    fn is_prompt(&self) -> bool {
-        false
+    fn is_inline(&self) -> bool {
+        self.is_prompt()
     }
 
     /// Returns true if the client should create the spans `leasehold.acquire` and `leasehold.hold`
@@ -34,35 +36,61 @@ pub trait Observer: Send + Sync {
     fn wants_spans(&self) -> bool {
         false
     }
+
+    // Observers that were written for 0.2.0 implement these two instead.
+    #[doc(hidden)]
+    fn saw(&self, _: &LockEvent) {}
+
+    #[doc(hidden)]
+    fn is_prompt(&self) -> bool {
+        false
+    }
 }
 
 /// One event of one claim.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Observed {
+pub struct LockEvent {
     /// The resource.
     pub resource: ResourceName,
     /// The claim id.
     pub claim: ClaimId,
+    #[doc(hidden)]
+    pub after: Duration,
+    #[doc(hidden)]
+    pub took: Option<Duration>,
+    #[doc(hidden)]
+    pub what: EventKind,
+}
+
+impl LockEvent {
     /// The time since the attempt began. For events after the grant, the hold time up to the
     /// release.
-    pub after: Duration,
+    pub fn elapsed(&self) -> Duration {
+        self.after
+    }
+
     /// The latency of the release. `None` if the lock was handed off to another task of this client
-    /// without a request, and for all events except [`What::Released`].
-    pub took: Option<Duration>,
+    /// without a request, and for all events except [`EventKind::Released`].
+    pub fn release_latency(&self) -> Option<Duration> {
+        self.took
+    }
+
     /// What happened.
-    pub what: What,
+    pub fn kind(&self) -> &EventKind {
+        &self.what
+    }
 }
 
 /// The kind of a lock event.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum What {
+pub enum EventKind {
     /// The attempt began.
     Attempt,
     /// The resource is in use with a different number of permits than this client expects, as
     /// during a deployment that changes it. The client follows the number in use. Emitted at most
-    /// once a minute per resource, with [`Observed::after`] set to zero.
+    /// once a minute per resource, with [`LockEvent::elapsed`] set to zero.
     Capacity {
         /// The number of permits in use.
         in_use: u32,
@@ -80,12 +108,12 @@ pub enum What {
     /// The holder released a lock that it had already lost. Contains the store's reply.
     LetGo(Result<Released, Error>),
     /// The lease ended without a release.
-    Lost(LostWhy),
+    Lost(LossReason),
     /// Four fifths of `max_hold` have elapsed.
     NearMaxHold,
     /// A renewal succeeded while the hold was in doubt.
     Recovered,
-    /// The lock was released, or handed off to another task of this client ([`Observed::took`]).
+    /// The lock was released, or handed off to another task of this client ([`LockEvent::release_latency`]).
     Released(Result<Released, Error>),
     /// A renewal succeeded.
     Renewed,

@@ -1,7 +1,7 @@
 //! Stable one-word names of outcomes, for metric labels and log fields.
 
 use crate::error::{Error, ErrorKind};
-use crate::outcome::{Failure, LostWhy, Released};
+use crate::outcome::{Failure, LossReason, Released};
 
 pub(super) fn failure_label(cause: &Failure) -> &'static str {
     match cause {
@@ -23,12 +23,12 @@ pub(crate) fn error_label(category: ErrorKind) -> &'static str {
     }
 }
 
-pub(crate) fn loss_label(reason: LostWhy) -> &'static str {
+pub(crate) fn loss_label(reason: LossReason) -> &'static str {
     match reason {
-        LostWhy::Ended => "ended",
-        LostWhy::Expired => "expired",
-        LostWhy::Revoked => "revoked",
-        LostWhy::Store => "store",
+        LossReason::Ended => "ended",
+        LossReason::Expired => "expired",
+        LossReason::Revoked => "revoked",
+        LossReason::Store => "store",
         _ => "other",
     }
 }

@@ -2,7 +2,7 @@
 
 use super::outcome_labels::{error_label, failure_label, loss_label, release_label};
 use crate::error::Error;
-use crate::observers::observer::{Observed, Observer, What};
+use crate::observers::observer::{EventKind, LockEvent, Observer};
 use crate::outcome::{Failure, Released};
 use tracing::{debug, error, warn};
 
@@ -25,7 +25,7 @@ macro_rules! log_event {
             target: "leasehold",
             resource = $event.resource.as_str(),
             claim = %$event.claim,
-            after_ms = millis($event.after),
+            after_ms = millis($event.elapsed()),
             $($($field)*,)?
             $text
         )
@@ -33,53 +33,63 @@ macro_rules! log_event {
 }
 
 impl Observer for Tracing {
+    fn saw(&self, event: &LockEvent) {
+        self.on_event(event);
+    }
+
     fn wants_spans(&self) -> bool {
         true
     }
 
-    fn saw(&self, event: &Observed) {
-        match &event.what {
-            What::Attempt => log_event!(debug, event, "requested"),
-            What::Capacity { in_use, wanted } => log_event!(
+    fn on_event(&self, event: &LockEvent) {
+        match event.kind() {
+            EventKind::Attempt => log_event!(debug, event, "requested"),
+            EventKind::Capacity { in_use, wanted } => log_event!(
                 warn,
                 event,
                 "clients disagree about the number of permits; the number in use applies",
                 in_use = *in_use,
                 wanted = *wanted
             ),
-            What::Detached => log_event!(debug, event, "detached"),
-            What::Failed(cause) => log_failure(event, cause),
-            What::Granted(token) => log_event!(debug, event, "granted", token = token.as_u64()),
-            What::InDoubt => log_event!(warn, event, "in doubt: no renewal has succeeded"),
-            What::LetGo(result) => {
+            EventKind::Detached => log_event!(debug, event, "detached"),
+            EventKind::Failed(cause) => log_failure(event, cause),
+            EventKind::Granted(token) => {
+                log_event!(debug, event, "granted", token = token.as_u64())
+            }
+            EventKind::InDoubt => log_event!(warn, event, "in doubt: no renewal has succeeded"),
+            EventKind::LetGo(result) => {
                 log_event!(debug, event, "released after a loss", cause = release_label(result))
             }
-            What::Lost(reason) => log_event!(error, event, "lost", cause = loss_label(*reason)),
-            What::NearMaxHold => log_event!(warn, event, "four fifths of max_hold have elapsed"),
-            What::Recovered => log_event!(debug, event, "recovered: a renewal succeeded"),
-            What::Released(result) => log_release(event, result),
-            What::Renewed => log_event!(debug, event, "renewed"),
-            What::RenewalFailed(error) => {
+            EventKind::Lost(reason) => {
+                log_event!(error, event, "lost", cause = loss_label(*reason))
+            }
+            EventKind::NearMaxHold => {
+                log_event!(warn, event, "four fifths of max_hold have elapsed")
+            }
+            EventKind::Recovered => log_event!(debug, event, "recovered: a renewal succeeded"),
+            EventKind::Released(result) => log_release(event, result),
+            EventKind::Renewed => log_event!(debug, event, "renewed"),
+            EventKind::RenewalFailed(error) => {
                 log_event!(warn, event, "not renewed, retrying", cause = error_label(error.kind()), error = %error);
             }
-            What::RequestFailed(error) => {
+            EventKind::RequestFailed(error) => {
                 log_event!(warn, event, "request failed, retrying", cause = error_label(error.kind()), error = %error);
             }
-            What::ServerFailed(server) => {
+            EventKind::ServerFailed(server) => {
                 log_event!(debug, event, "a server failed", server = &**server)
             }
-            What::Unprotected => log_event!(
+            EventKind::Unprotected => log_event!(
                 warn,
                 event,
                 "unprotected: the store is down, and other processes are not excluded"
             ),
-            What::Waiting { by: Some(by) } => log_event!(debug, event, "waiting", by = %by),
-            What::Waiting { by: None } => log_event!(debug, event, "waiting"),
+            EventKind::Waiting { by: Some(by) } => log_event!(debug, event, "waiting", by = %by),
+            EventKind::Waiting { by: None } => log_event!(debug, event, "waiting"),
         }
     }
 }
 
-fn log_failure(event: &Observed, cause: &Failure) {
+fn log_failure(event: &LockEvent, cause: &Failure) {
     match cause {
         Failure::Error(error) => {
             log_event!(warn, event, "not granted", cause = failure_label(cause), error = %error)
@@ -90,8 +100,8 @@ fn log_failure(event: &Observed, cause: &Failure) {
     }
 }
 
-fn log_release(event: &Observed, result: &Result<Released, Error>) {
-    match (result, event.took) {
+fn log_release(event: &LockEvent, result: &Result<Released, Error>) {
+    match (result, event.release_latency()) {
         (Ok(Released::Released), None) => log_event!(debug, event, "handed off to the next task"),
         (Ok(Released::Released), Some(latency)) => {
             log_event!(debug, event, "released", took_ms = millis(latency))

@@ -2,7 +2,7 @@
 
 use super::parse::{Url, is_same_option};
 use crate::error::{Error, ErrorKind};
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use percent_encoding::percent_decode_str;
 use std::error::Error as StdError;
@@ -129,7 +129,7 @@ pub(crate) struct CredentialSource(Option<Arc<ProviderCalls>>);
 
 struct ProviderCalls {
     provider: Provider,
-    world: World,
+    world: Runtime,
     state: Mutex<ProviderState>,
 }
 
@@ -150,7 +150,7 @@ impl CredentialSource {
     ///
     /// # Errors
     /// Unavailable, if it fails or takes too long.
-    pub(crate) async fn start(provider: Provider, world: &World) -> Result<Self, Error> {
+    pub(crate) async fn start(provider: Provider, world: &Runtime) -> Result<Self, Error> {
         let calls =
             Arc::new(ProviderCalls { provider, world: world.clone(), state: Mutex::default() });
         if calls.refresh(FIRST_CALL_TIMEOUT).await.is_some() {
@@ -209,7 +209,7 @@ impl ProviderCalls {
         if let Some(mut call) = self.start_call() {
             // The caller's runtime may have no timers.
             self.world
-                .spawn_with_output(async move { World::within(timeout, call.changed()).await })
+                .spawn_with_output(async move { Runtime::timeout(timeout, call.changed()).await })
                 .await;
         }
         self.state.locked().last.clone()
@@ -225,7 +225,7 @@ impl ProviderCalls {
             let ((running, call), calls) = (watch::channel(()), Arc::clone(self));
             state.call = Some(call);
             // User code never runs on the driver's thread.
-            let started = World::thread("leasehold-credentials", move || {
+            let started = Runtime::thread("leasehold-credentials", move || {
                 calls.call_provider();
                 drop(running);
             });
@@ -290,7 +290,7 @@ mod tests {
         let receiver = Mutex::new(receiver);
         let provider: Provider =
             Arc::new(move || Ok(Credentials::password(receiver.lock().unwrap().recv()??)));
-        let world = World::with_thread("credentials").unwrap();
+        let world = Runtime::with_thread("credentials").unwrap();
         sender.send(Ok("one")).unwrap();
         let source = CredentialSource::start(provider, &world).await.unwrap();
         let rejection = || source.on_login::<()>(Err(Error::permission("refused"))).unwrap_err();

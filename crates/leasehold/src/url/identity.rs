@@ -40,6 +40,7 @@ impl Url<'_> {
     }
 
     /// Returns the identity that the earliest releases use: the URL as written, without the login.
+    #[doc(hidden)]
     pub fn literal_identity(&self) -> String {
         // Released versions cut at the last `@` if the authority has none, even inside an option.
         let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();
@@ -63,6 +64,7 @@ impl Url<'_> {
     }
 
     /// Returns the user if it selects the database, as in a PostgreSQL URL without a database.
+    #[doc(hidden)]
     pub fn database_of_user(&self) -> Option<&str> {
         let has_database = self.path().len() > 1 || self.option("dbname").is_some();
         let user = self.option("user").or_else(|| self.login?.split([':', '@']).next());

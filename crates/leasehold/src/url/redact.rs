@@ -18,6 +18,7 @@ impl Url<'_> {
     }
 
     /// Names the store and its address for a message, as in `Redis at cache:6379`.
+    #[doc(hidden)]
     pub fn title(&self) -> String {
         let (_, rest) = self.public_part();
         let url = Url { tail: &rest, ..*self }.split_at(None);

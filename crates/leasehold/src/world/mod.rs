@@ -38,6 +38,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::{Builder, Handle, Id};
 use tokio::sync::Notify;
 
+#[doc(hidden)]
+pub use Runtime as World;
+
+pub(crate) type StdInstant = std::time::Instant;
+
 /// Identifies a thread.
 pub type ThreadKey = ThreadId;
 
@@ -51,7 +56,7 @@ pub(crate) enum TaskKey {
 
 /// A handle to the driver thread, with access to the clock, timers and random numbers.
 #[derive(Clone, Debug)]
-pub struct World {
+pub struct Runtime {
     driver: DriverThread,
     driver_thread_id: ThreadId,
 }
@@ -67,18 +72,18 @@ enum DriverThread {
     Simulated(u64),
 }
 
-impl World {
-    /// Starts a driver thread with this name, which runs spawned tasks until [`World::stop`].
+impl Runtime {
+    /// Starts a driver thread with this name, which runs spawned tasks until [`Runtime::stop`].
     ///
     /// # Errors
     /// Fails if the operating system cannot create a thread or a poller.
-    pub fn with_thread(name: &str) -> io::Result<World> {
+    pub fn with_thread(name: &str) -> io::Result<Runtime> {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
             let driver = DriverThread::Simulated(simulator.new_id());
-            return Ok(World { driver, driver_thread_id: thread::current().id() });
+            return Ok(Runtime { driver, driver_thread_id: thread::current().id() });
         }
-        World::check_files()?;
+        Runtime::check_files()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let stopped = Arc::new(Notify::new());
         let driver =
@@ -86,7 +91,7 @@ impl World {
         let builder = thread::Builder::new().name(name.into());
         let join_handle =
             builder.spawn(move || runtime.block_on(async move { stopped.notified().await }))?;
-        Ok(World { driver, driver_thread_id: join_handle.thread().id() })
+        Ok(Runtime { driver, driver_thread_id: join_handle.thread().id() })
     }
 
     /// Checks that there are enough file descriptors for another tokio runtime, which would panic.
@@ -123,12 +128,12 @@ impl World {
     #[cfg(feature = "tracing")]
     pub(crate) fn current_task() -> TaskKey {
         tokio::task::try_id()
-            .map_or_else(|| TaskKey::Thread(World::current_thread()), TaskKey::Task)
+            .map_or_else(|| TaskKey::Thread(Runtime::current_thread()), TaskKey::Task)
     }
 
     /// Returns the id of the calling thread's tokio runtime, if any.
     pub fn current_runtime() -> Option<Id> {
-        World::current_handle().map(|handle| handle.id())
+        Runtime::current_handle().map(|handle| handle.id())
     }
 
     /// Returns a handle to the calling thread's tokio runtime. `None` inside a call of the blocking
@@ -158,8 +163,8 @@ impl World {
         random()
     }
 
-    /// Like [`World::random`], but unbuffered, so that a forked process gets a different number.
-    pub fn unique() -> u64 {
+    /// Like [`Runtime::random`], but unbuffered, so that a forked process gets a different number.
+    pub fn unique_id() -> u64 {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
             return simulator.random();
@@ -204,7 +209,7 @@ impl World {
     }
 
     /// Spawns `future` on the calling task's runtime.
-    pub fn spawn_beside<F>(future: F)
+    pub fn spawn_on_current<F>(future: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -215,7 +220,7 @@ impl World {
         tokio::spawn(future);
     }
 
-    /// Yields to other threads and tasks. Only for tasks started by [`World::spawn`].
+    /// Yields to other threads and tasks. Only for tasks started by [`Runtime::spawn`].
     pub(crate) async fn yield_now() {
         #[cfg(feature = "_simulation")]
         if simulation::current().is_some() {
@@ -226,7 +231,7 @@ impl World {
         tokio::task::yield_now().await;
     }
 
-    /// Sleeps for `duration`. Only for tasks started by [`World::spawn`].
+    /// Sleeps for `duration`. Only for tasks started by [`Runtime::spawn`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -238,7 +243,7 @@ impl World {
         tokio::time::sleep(duration).await;
     }
 
-    /// Sleeps until `instant`. Only for tasks started by [`World::spawn`].
+    /// Sleeps until `instant`. Only for tasks started by [`Runtime::spawn`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -254,19 +259,19 @@ impl World {
     }
 
     /// Awaits `future`, or returns `None` at `deadline`. Only for tasks started by
-    /// [`World::spawn`].
+    /// [`Runtime::spawn`].
     ///
     /// # Cancel safety
     /// Dropping it drops `future`.
-    pub async fn until<F: Future>(&self, deadline: Instant, future: F) -> Option<F::Output> {
-        World::within(deadline.since(self.now()), future).await
+    pub async fn timeout_at<F: Future>(&self, deadline: Instant, future: F) -> Option<F::Output> {
+        Runtime::timeout(deadline.since(self.now()), future).await
     }
 
     /// Awaits `future`, or returns `None` after `duration`. Needs a tokio runtime with timers.
     ///
     /// # Cancel safety
     /// Dropping it drops `future`.
-    pub async fn within<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
+    pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
         #[cfg(feature = "_simulation")]
         let future = pin!(future);
         #[cfg(feature = "_simulation")]
@@ -287,7 +292,7 @@ impl World {
         thread::Builder::new().name(name.into()).spawn(work).map(|_| ())
     }
 
-    /// Blocks the calling thread. Only for threads from [`World::driver_thread_id`], never in async code.
+    /// Blocks the calling thread. Only for threads from [`Runtime::driver_thread_id`], never in async code.
     pub fn pause(duration: Duration) {
         thread::sleep(duration);
     }
@@ -374,7 +379,7 @@ mod tests {
 
     #[test]
     fn block_on_works_without_tokio_runtime() {
-        let runtime = World::with_thread("test").unwrap();
+        let runtime = Runtime::with_thread("test").unwrap();
         let (tx, rx) = tokio::sync::oneshot::channel();
         let inner = runtime.clone();
         runtime.spawn(async move {

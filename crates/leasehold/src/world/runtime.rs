@@ -1,6 +1,6 @@
 //! The caller's async runtime, on which the library can spawn its own tasks.
 
-use super::World;
+use super::Runtime;
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -15,19 +15,19 @@ pub(crate) enum CallerRuntime {
 }
 
 impl CallerRuntime {
-    /// The runtime of the calling task, under the conditions of [`World::current_handle`].
+    /// The runtime of the calling task, under the conditions of [`Runtime::current_handle`](super::Runtime::current_handle).
     pub(crate) fn current() -> Option<CallerRuntime> {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = super::simulation::current() {
             return Some(CallerRuntime::Simulated(simulator.current_thread()));
         }
-        World::current_handle().map(CallerRuntime::Real)
+        Runtime::current_handle().map(CallerRuntime::Real)
     }
 
     /// True if the calling task runs on this runtime.
     pub(crate) fn is_current(&self) -> bool {
         match self {
-            CallerRuntime::Real(handle) => World::current_runtime() == Some(handle.id()),
+            CallerRuntime::Real(handle) => Runtime::current_runtime() == Some(handle.id()),
             #[cfg(feature = "_simulation")]
             CallerRuntime::Simulated(thread) => {
                 super::simulation::current().is_some_and(|it| it.current_thread() == *thread)

@@ -2,8 +2,8 @@
 
 use leasehold::engines::memory::MemoryStore;
 use leasehold::{
-    Client, Error, ErrorKind, GuardState, LostWhy, Observed, Observer, Owner, Released, Renewal,
-    blocking,
+    Client, Error, ErrorKind, GuardState, LockEvent, LossReason, Observer, Owner, Released,
+    Renewal, blocking,
 };
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -106,7 +106,7 @@ async fn guard_reports_loss_while_store_is_frozen() {
     let client = connect(&store).await;
     let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
     store.freeze();
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Expired);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Expired);
     assert_eq!(guard.state(), GuardState::Lost);
     assert_eq!(guard.check(Duration::ZERO).unwrap_err().kind(), ErrorKind::Lost);
     assert_eq!(timeout(MAX_WAIT, guard.release()).await.unwrap().unwrap(), Released::Expired);
@@ -121,7 +121,7 @@ async fn stale_guard_reports_loss_and_cannot_release_successor() {
     let guard = one.mutex("a").unwrap().ttl(Duration::from_secs(3)).acquire().await.unwrap();
     store.expire(guard.resource());
     let next = two.mutex("a").unwrap().try_acquire().await.unwrap().unwrap();
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Store);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Store);
     assert_eq!(guard.release().await.unwrap(), Released::Taken { by: Some(next.claim()) });
     assert_eq!(next.state(), GuardState::Held);
     assert_eq!(next.release().await.unwrap(), Released::Released);
@@ -159,7 +159,7 @@ async fn fixed_lease_is_not_renewed_and_reports_loss_on_expiry() {
     let client = connect(&store).await;
     let guard = client.mutex("a").unwrap().ttl(TTL).renew(Renewal::Off).acquire().await.unwrap();
     let deadline = guard.deadline();
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Ended);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Ended);
     assert_eq!(guard.deadline(), deadline);
 }
 
@@ -170,7 +170,7 @@ async fn max_hold_lets_current_lease_expire() {
     let lock = client.mutex("a").unwrap().ttl(TTL).max_hold(Duration::from_millis(500));
     let guard = lock.acquire().await.unwrap();
     let first = guard.deadline();
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Ended);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Ended);
     assert!(guard.deadline() > first, "the lease is renewed until max_hold");
 }
 
@@ -232,7 +232,7 @@ async fn run_returns_result_or_cancels_work_on_loss() {
         timeout(MAX_WAIT, guard.run(std::future::pending::<()>())).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
     timeout(MAX_WAIT, token.cancelled()).await.unwrap();
-    assert_eq!(loss_rx.recv_timeout(MAX_WAIT).unwrap(), LostWhy::Expired);
+    assert_eq!(loss_rx.recv_timeout(MAX_WAIT).unwrap(), LossReason::Expired);
     store.thaw();
 }
 
@@ -243,7 +243,7 @@ async fn detached_hold_is_renewed_and_released_by_claim_id() {
     let detached =
         one.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap().detach().await.unwrap();
     one.shutdown().await;
-    let hold = two.claimed("a", detached.claim).unwrap();
+    let hold = two.detached_hold("a", detached.claim).unwrap();
     assert!(hold.renew(Duration::from_secs(30)).await.unwrap().is_some());
     tokio::time::sleep(TTL).await;
     assert!(two.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
@@ -258,7 +258,7 @@ async fn revoked_holder_is_notified_and_blocks_until_release() {
     let (one, two) = (connect(&store).await, connect(&store).await);
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(two.revoke("a", false).await.unwrap(), 1);
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Revoked);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Revoked);
     assert!(two.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
     drop(guard);
     assert!(timeout(MAX_WAIT, two.mutex("a").unwrap().acquire()).await.unwrap().is_ok());
@@ -335,7 +335,7 @@ fn loss_is_reported_while_runtime_is_blocked() {
         guard.on_lost(move |reason| loss_tx.send(reason).unwrap());
         store.freeze();
         // This blocks the runtime's only thread.
-        assert_eq!(loss_rx.recv_timeout(MAX_WAIT).unwrap(), LostWhy::Expired);
+        assert_eq!(loss_rx.recv_timeout(MAX_WAIT).unwrap(), LossReason::Expired);
         store.thaw();
     });
 }
@@ -379,10 +379,10 @@ async fn shutdown_releases_holds_and_cancels_waits() {
     assert_eq!(lock_count(&two).await, 0);
 }
 
-struct Recorder(Mutex<Sender<Observed>>);
+struct Recorder(Mutex<Sender<LockEvent>>);
 
 impl Observer for Recorder {
-    fn saw(&self, event: &Observed) {
+    fn on_event(&self, event: &LockEvent) {
         // The test may have finished.
         let _ = self.0.lock().unwrap().send(event.clone());
     }
@@ -477,10 +477,10 @@ async fn live_hold_renewed_by_claim_id_is_revoked_not_released() {
     let store = MemoryStore::new();
     let (one, two) = (connect(&store).await, connect(&store).await);
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
-    let hold = two.claimed("a", guard.claim()).unwrap();
+    let hold = two.detached_hold("a", guard.claim()).unwrap();
     assert!(hold.renew(Duration::from_secs(60)).await.unwrap().is_some());
     hold.release().await.unwrap();
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Revoked);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Revoked);
     let acquired = two.mutex("a").unwrap().try_acquire().await.unwrap();
     assert!(acquired.is_none(), "the holder has not released the lock yet");
 }
@@ -569,10 +569,24 @@ async fn url_whitespace_bom_and_scheme_case_are_ignored() {
 #[allow(deprecated)]
 fn deprecated_aliases_keep_their_meaning() {
     use leasehold::{About, ClaimState, Failure, Party, PartyState};
-    let view = |party: &Party| (party.state, party.about.as_ref().map(|about: &About| about.pid));
+    let view = |party: &Party| (party.state, party.client_info().map(|about: &About| about.pid));
     assert_eq!(view(&Party::default()), (PartyState::Live, None));
     assert_eq!(serde_json::from_str::<ClaimState>("\"ghost\"").unwrap(), PartyState::Ghost);
     assert!(matches!(Failure::GrantTooLate, Failure::Spent));
+}
+
+#[tokio::test]
+async fn std_deadline_follows_lease_and_passes_on_loss() {
+    let client = Client::connect("memory:std-deadline").await.unwrap();
+    let ttl = Duration::from_secs(600);
+    let guard = client.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
+    let left = || guard.std_deadline().saturating_duration_since(std::time::Instant::now());
+    assert!((ttl / 2..ttl).contains(&left()), "{:?}", left());
+
+    assert_eq!(client.revoke_now("a").await.unwrap(), 1);
+    guard.lost().await;
+
+    assert_eq!(left(), Duration::ZERO);
 }
 
 #[tokio::test]
@@ -580,11 +594,11 @@ async fn read_only_client_sees_locks_and_changes_none() {
     let writer = Client::connect("memory:read-only").await.unwrap();
     let reader = Client::builder().read_only(true).connect("memory:read-only").await.unwrap();
     let guard = writer.semaphore("a", 2).unwrap().acquire().await.unwrap();
-    let hold = reader.claimed("a", guard.claim()).unwrap();
+    let hold = reader.detached_hold("a", guard.claim()).unwrap();
 
     let errors = [
         reader.mutex("b").unwrap().acquire().await.unwrap_err(),
-        reader.revoke("a", true).await.unwrap_err(),
+        reader.revoke_now("a").await.unwrap_err(),
         reader.resize("a", 3).await.unwrap_err(),
         hold.renew(TTL).await.unwrap_err(),
         hold.release().await.unwrap_err(),

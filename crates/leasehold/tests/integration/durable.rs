@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, residue};
-use leasehold::{Client, Durability, ErrorKind, LostWhy, Mutex};
+use leasehold::{Client, Durability, ErrorKind, LossReason, Mutex};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::sentinel::wait_until_linked;
 use std::time::{Duration, Instant};
@@ -152,7 +152,7 @@ async fn unconfirmed_grant_shows_client_info() {
         let claiming = tokio::spawn(async move { lock.try_acquire().await.is_err() });
         while !claiming.is_finished() {
             let holders = inspector.inspect("a").await.unwrap().holders;
-            if holders.iter().any(|holder| holder.about.is_some()) {
+            if holders.iter().any(|holder| holder.client_info().is_some()) {
                 return;
             }
         }
@@ -209,7 +209,7 @@ async fn unreplicated_renewal_does_not_extend_lease() {
     let client = Client::connect(&primary.url()).await.unwrap();
     let guard = lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap();
     replica.freeze();
-    assert_eq!(guard.lost().await, LostWhy::Expired);
+    assert_eq!(guard.lost().await, LossReason::Expired);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,12 +11,12 @@ use crate::support::cluster::RedisCluster;
 use crate::support::redis::RedisServer;
 use leasehold::engine::{Context, EventSender};
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold::{
-    Client, ClientInfo, Error, ErrorKind, Fallback, Guard, GuardState, Observed, Observer, Token,
-    What,
+    Client, ClientInfo, Error, ErrorKind, EventKind, Fallback, Guard, GuardState, LockEvent,
+    Observer, Token,
 };
-use leasehold_core::access::{AccessRequest, AccessWish, WhichStore};
+use leasehold_core::access::{AccessOperation, AccessRequest, WhichStore};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
@@ -82,7 +82,8 @@ struct MemoryPair {
 
 impl MemoryPair {
     fn new() -> MemoryPair {
-        let urls = ["first", "second"].map(|name| format!("memory:{name} {:x}", World::unique()));
+        let urls =
+            ["first", "second"].map(|name| format!("memory:{name} {:x}", Runtime::unique_id()));
         let [first, second] =
             urls.each_ref().map(|url| MemoryStore::named(&url["memory:".len()..]));
         MemoryPair { first, second, urls }
@@ -264,18 +265,18 @@ async fn locks_need_no_wait_after_last_possible_switch() {
 
 /// Switches between the stores until no epochs are left.
 async fn exhaust_switches(database: &MemoryStore) {
-    let runtime = World::with_thread("changes").unwrap();
+    let runtime = Runtime::with_thread("changes").unwrap();
     let (info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
     let engine =
         database.engine(Context { world: runtime.clone(), client: 1, about: info, events });
-    let send = async |number: u64, operation: AccessWish| {
+    let send = async |number: u64, operation: AccessOperation| {
         let (first, history) = ("redis".into(), "".into());
         let request =
             AccessRequest { client: 1, number, first, wish: operation, span: TTL, history };
         engine.access(request, leasehold::Instant::FAR).await.unwrap()
     };
     let (mut number, mut store) = (0, WhichStore::Second);
-    while send(number + 1, AccessWish::Join { store, either: false }).await.granted {
+    while send(number + 1, AccessOperation::Join { store, either: false }).await.granted {
         number += 1;
         store = if number % 2 == 0 { WhichStore::Second } else { WhichStore::First };
     }
@@ -394,8 +395,11 @@ async fn lock_with_fallback_cannot_be_detached() {
 struct UnprotectedCount(AtomicUsize);
 
 impl Observer for UnprotectedCount {
-    fn saw(&self, event: &Observed) {
-        self.0.fetch_add(usize::from(matches!(event.what, What::Unprotected)), Ordering::Relaxed);
+    fn on_event(&self, event: &LockEvent) {
+        self.0.fetch_add(
+            usize::from(matches!(event.kind(), EventKind::Unprotected)),
+            Ordering::Relaxed,
+        );
     }
 }
 

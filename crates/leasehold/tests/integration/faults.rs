@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use leasehold::{Client, Guard, GuardState, LostWhy};
+use leasehold::{Client, Guard, GuardState, LossReason};
 use leasehold_testkit::clock;
 use leasehold_testkit::proxy::Proxy;
 use std::sync::mpsc::{Sender, channel};
@@ -88,7 +88,7 @@ impl Fixture {
             "the loss was reported {} µs after the contender's grant",
             (lost_at - grant.granted_at) / 1_000
         );
-        assert_eq!(reason, LostWhy::Expired);
+        assert_eq!(reason, LossReason::Expired);
         assert!(grant.guard.token() > self.guard.token());
         // Its threads may still be blocked.
         self.holder_runtime.shutdown_background();

@@ -197,7 +197,7 @@ async fn row_lock_wait_times_out_behind_pooler() {
     let contender = Client::connect(&database.url()).await.unwrap();
 
     let claim = mutexes(&contender, "a", 1)[0].try_acquire().await;
-    let release = contender.revoke("a:0", true).await;
+    let release = contender.revoke_now("a:0").await;
 
     assert!(claim.is_err() && release.is_err());
     contender.shutdown().await;

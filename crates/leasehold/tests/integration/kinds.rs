@@ -143,7 +143,7 @@ async fn check_semaphore(one: &Client, two: &Client) {
 
     // With a fallback, `detach` fails and the hold is released.
     if let Ok(detached) = last.detach().await {
-        let hold = one.claimed("s", detached.claim).unwrap();
+        let hold = one.detached_hold("s", detached.claim).unwrap();
         assert!(hold.renew(TTL).await.unwrap().is_some());
         for _ in 0..2 {
             hold.release().await.unwrap();

@@ -2,7 +2,7 @@
 #![cfg(feature = "kubernetes")]
 
 use crate::support::scenarios::{self, TTL, acquire, open_error};
-use leasehold::{Client, ErrorKind, GuardState, Observed, Observer, What};
+use leasehold::{Client, ErrorKind, EventKind, GuardState, LockEvent, Observer};
 use leasehold_testkit::kubernetes::{KubeServer, Namespace};
 use leasehold_testkit::proxy::Proxy;
 use std::sync::Arc;
@@ -128,8 +128,8 @@ async fn hash_like_name_warns_unless_lease_names_is_set() {
 struct WaitingEvents(AtomicU32);
 
 impl Observer for WaitingEvents {
-    fn saw(&self, event: &Observed) {
-        if matches!(event.what, What::Waiting { .. }) {
+    fn on_event(&self, event: &LockEvent) {
+        if matches!(event.kind(), EventKind::Waiting { .. }) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -76,7 +76,7 @@ async fn run_lock_cycle(url: &str, name: &str) {
     let client = Client::connect(url).await.unwrap();
     let guard = client.mutex(name).unwrap().acquire().await.unwrap();
     let claim = guard.detach().await.unwrap().claim;
-    client.claimed(name, claim).unwrap().release().await.unwrap();
+    client.detached_hold(name, claim).unwrap().release().await.unwrap();
     assert!(client.inspect(name).await.unwrap().holders.is_empty());
 }
 

@@ -1,10 +1,10 @@
 //! Semaphores, read-write locks, lock sets and elections on the in-memory engine.
 
-use leasehold::engine::{Answer, Capabilities, Context, Engine, Inspection, Reply, Request};
+use leasehold::engine::{Capabilities, Context, Engine, EngineFuture, Inspection, Reply, Request};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::{
-    Client, ClientBuilder, ErrorKind, Guard, Instant, LostWhy, Observed, Observer, Owner, Released,
-    ResourceName, What, blocking,
+    Client, ClientBuilder, ErrorKind, EventKind, Guard, Instant, LockEvent, LossReason, Observer,
+    Owner, Released, ResourceName, blocking,
 };
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -167,7 +167,7 @@ async fn detached_hold_keeps_its_permits() {
     let writer = write.detach().await.unwrap();
     one.shutdown().await;
 
-    let hold = two.claimed("a", writer.claim).unwrap();
+    let hold = two.detached_hold("a", writer.claim).unwrap();
     assert!(hold.renew(MAX_WAIT).await.unwrap().is_some());
 
     assert!(lock.read().try_acquire().await.unwrap().is_none(), "it is still a writer");
@@ -181,7 +181,7 @@ async fn repeated_release_frees_permit_once() {
     let lock = client.semaphore("s", 2).unwrap();
     let _held = lock.acquire().await.unwrap();
     let detached = lock.acquire().await.unwrap().detach().await.unwrap();
-    let hold = client.claimed("s", detached.claim).unwrap();
+    let hold = client.detached_hold("s", detached.claim).unwrap();
 
     for _ in 0..3 {
         hold.release().await.unwrap();
@@ -191,12 +191,12 @@ async fn repeated_release_frees_permit_once() {
     assert!(next.is_some() && lock.try_acquire().await.unwrap().is_none());
 }
 
-/// Sends the fields of each [`What::Capacity`].
+/// Sends the fields of each [`EventKind::Capacity`].
 struct CapacityObserver(Mutex<Sender<(u32, u32)>>);
 
 impl Observer for CapacityObserver {
-    fn saw(&self, event: &Observed) {
-        if let What::Capacity { in_use, wanted } = event.what {
+    fn on_event(&self, event: &LockEvent) {
+        if let EventKind::Capacity { in_use, wanted } = *event.kind() {
             // The test may have finished.
             let _ = self.0.lock().unwrap().send((in_use, wanted));
         }
@@ -305,7 +305,7 @@ async fn lock_set_cancels_work_and_releases_all_on_loss() {
         async move { set.acquire().await }
     });
     wait_for_waiters(&two, "b", 1).await;
-    assert_eq!(two.revoke("a", true).await.unwrap(), 1);
+    assert_eq!(two.revoke_now("a").await.unwrap(), 1);
 
     let error = timeout(MAX_WAIT, waiting).await.unwrap().unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost, "the wait for the other lock is cancelled");
@@ -389,7 +389,7 @@ async fn leader_steps_down_when_work_completes() {
     let term = timeout(MAX_WAIT, two.election("e").unwrap().campaign()).await.unwrap().unwrap();
     assert!(term.token() > first_token);
     two.revoke("e", false).await.unwrap();
-    assert_eq!(timeout(MAX_WAIT, term.lost()).await.unwrap(), LostWhy::Revoked);
+    assert_eq!(timeout(MAX_WAIT, term.lost()).await.unwrap(), LossReason::Revoked);
 }
 
 #[tokio::test]
@@ -423,7 +423,7 @@ struct CostlyEngine {
 impl Engine for CostlyEngine {
     fn capabilities(&self) -> Capabilities {
         let mut capabilities = self.inner.capabilities();
-        capabilities.longest_beat = Duration::from_secs(10);
+        capabilities.set_max_heartbeat_interval(Duration::from_secs(10));
         capabilities
     }
 
@@ -431,16 +431,16 @@ impl Engine for CostlyEngine {
         self.inner.send(request)
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         self.polls.fetch_add(1, Ordering::Relaxed);
         self.inner.inspect(resource, deadline)
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.inner.list(deadline)
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         self.inner.close()
     }
 }

@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use leasehold::{Client, Guard, LostWhy};
+use leasehold::{Client, Guard, LossReason};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ async fn flush_is_reported_as_loss_and_tokens_rise() {
 
     server.query::<()>(&["FLUSHALL"]);
 
-    assert_lost_and_reacquired(&server, &guard, LostWhy::Store).await;
+    assert_lost_and_reacquired(&server, &guard, LossReason::Store).await;
 }
 
 #[tokio::test]
@@ -29,7 +29,7 @@ async fn eviction_is_reported_as_loss_at_next_renewal() {
     // Like an eviction, this removes the key silently.
     server.query::<()>(&["DEL", "leasehold:a"]);
 
-    assert_lost_and_reacquired(&server, &guard, LostWhy::Store).await;
+    assert_lost_and_reacquired(&server, &guard, LossReason::Store).await;
 }
 
 #[tokio::test]
@@ -40,7 +40,7 @@ async fn restart_without_data_is_reported_as_loss_and_tokens_rise() {
     server.kill();
     server.restart();
 
-    assert_lost_and_reacquired(&server, &guard, LostWhy::Store).await;
+    assert_lost_and_reacquired(&server, &guard, LossReason::Store).await;
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn acquire(server: &RedisServer) -> Guard {
     client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap()
 }
 
-async fn assert_lost_and_reacquired(server: &RedisServer, guard: &Guard, reason: LostWhy) {
+async fn assert_lost_and_reacquired(server: &RedisServer, guard: &Guard, reason: LossReason) {
     assert_eq!(timeout(MAX_WAIT, guard.lost()).await.expect("the loss is reported"), reason);
     let contender = Client::connect(&server.url()).await.unwrap();
     let lock = contender.mutex("a").unwrap().ttl(TTL);

@@ -43,7 +43,7 @@ async fn abandoned_hold_release_is_retried_if_callback_agrees() {
     for retry in [true, false] {
         let lock = owner.mutex(format!("r{retry}")).unwrap().ttl(Duration::from_secs(600));
         let hold = lock.acquire().await.unwrap().detach().await.unwrap();
-        let detached = client.claimed(&hold.resource, hold.claim).unwrap();
+        let detached = client.detached_hold(&hold.resource, hold.claim).unwrap();
         proxy.lose_reply_to(hold.claim.to_string().as_bytes());
         let mut errors = 0;
 

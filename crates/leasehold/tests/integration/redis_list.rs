@@ -30,7 +30,7 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
         let mut locks = Vec::new();
         until("listing keeps failing", async || reader.list().await.map(|it| locks = it).is_ok())
             .await;
-        locks.iter().filter(|lock| lock.holders[0].about.is_some()).count()
+        locks.iter().filter(|lock| lock.holders[0].client_info().is_some()).count()
     };
     let wait_until_listed = async || {
         for _ in 0..120 {
@@ -145,7 +145,7 @@ async fn registry_drops_only_expired_cooldowns_and_detached_holds() {
     let held = client.mutex("held").unwrap().ttl(long).acquire().await.unwrap();
     for lock in [client.mutex("renewed:1"), client.semaphore("renewed:2", 2)] {
         let detached = lock.unwrap().ttl(short).acquire().await.unwrap().detach().await.unwrap();
-        other.claimed(&detached.resource, detached.claim).unwrap().renew(long).await.unwrap();
+        other.detached_hold(&detached.resource, detached.claim).unwrap().renew(long).await.unwrap();
     }
     for i in 0..20 {
         let cooldown = client.mutex(format!("cooldown:{i}")).unwrap().min_hold(short);
@@ -181,7 +181,7 @@ async fn usage_report_includes_released_local_queue_holds() {
     tokio::join!(work(), work(), work());
 
     until("the holds are not reported", async || {
-        let usage = client.survey().await.unwrap().usage.unwrap();
+        let usage = client.snapshot().await.unwrap().usage.unwrap();
         let mut locks = usage.clients.iter().flat_map(|(_, report)| &report.locks);
         locks.any(|lock| (&*lock.name, lock.holds) == ("hot", 300) && lock.waited_us > 0)
     })
@@ -199,7 +199,7 @@ async fn a_client_of_an_earlier_version_has_no_report() {
     call_script(&server, &registry(&space, old_client, &[], &[hold]));
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
 
-    let usage = client.survey().await.unwrap().usage.unwrap();
+    let usage = client.snapshot().await.unwrap().usage.unwrap();
 
     assert_eq!(usage.clients, []);
 }

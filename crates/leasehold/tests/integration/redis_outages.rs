@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use leasehold::{Client, ErrorKind, Guard, GuardState, LostWhy, Mutex, Released};
+use leasehold::{Client, ErrorKind, Guard, GuardState, LossReason, Mutex, Released};
 use leasehold_testkit::proxy::Proxy;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -172,7 +172,7 @@ async fn check_split_claim(
     proxy.hold_back_from(b"*2\r\n$4\r\nINCR");
     let interference = async {
         wait_for("the first half of the claim", async || !is_clean(server)).await;
-        assert_eq!(operator.revoke("a", true).await.unwrap(), 1);
+        assert_eq!(operator.revoke_now("a").await.unwrap(), 1);
         let second = lock(&operator).acquire().await.unwrap();
         proxy.resume_request();
         sleep(HEARTBEAT_INTERVAL).await;
@@ -221,7 +221,7 @@ async fn flush_is_reported_as_loss_and_stale_release_is_harmless() {
     server.query::<()>(&["FLUSHALL"]);
     let next = await_grant(waiting).await;
     assert!(next.token() > guard.token());
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LostWhy::Store);
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Store);
     let claim = next.claim();
     assert_eq!(guard.release().await.unwrap(), Released::Taken { by: Some(claim) });
     let value = server.query::<String>(&["GET", "leasehold:a"]);
@@ -268,7 +268,7 @@ async fn demoted_server_loses_hold_in_time_and_is_waited_for() {
     let error = client.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("replica"), "{error}");
-    assert_eq!(timeout(TTL + MAX_LAG, guard.lost()).await.expect("in time"), LostWhy::Expired);
+    assert_eq!(timeout(TTL + MAX_LAG, guard.lost()).await.expect("in time"), LossReason::Expired);
     let waiting = tokio::spawn({
         let lock = lock(&client);
         async move { lock.acquire().await.unwrap() }

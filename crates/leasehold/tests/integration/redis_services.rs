@@ -21,7 +21,7 @@ const SHARDED: [Restriction; 3] = [
 async fn assert_hand_offs(url: &str, name: &str) {
     let clients = [Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap()];
     let mut policy = HoldPolicy::with_ttl(TIMEOUT * 30);
-    policy.longest_beat = TIMEOUT * 3;
+    policy.set_max_heartbeat_interval(TIMEOUT * 3);
     let kinds: [fn(&Client, &str) -> Lock; 2] = [
         |client, name| client.mutex(name).unwrap(),
         |client, name| client.semaphore(name, 3).unwrap().permits(2),
@@ -124,12 +124,14 @@ async fn immediate_revocation_without_publish_has_no_effect() {
     let client = Client::connect(&service.url()).await.unwrap();
     let holder = acquire(&client, "a").await;
 
-    let error = client.revoke("a", true).await.unwrap_err();
+    let error = client.revoke_now("a").await.unwrap_err();
 
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unsupported, false));
     let message = error.to_string();
     assert!(message.contains(REJECTION) && message.contains("without --now"), "{message}");
-    assert!(client.claimed("a", holder.claim()).unwrap().renew(TIMEOUT).await.unwrap().is_some());
+    assert!(
+        client.detached_hold("a", holder.claim()).unwrap().renew(TIMEOUT).await.unwrap().is_some()
+    );
     assert_eq!(client.revoke("a", false).await.unwrap(), 1);
 }
 
@@ -174,7 +176,7 @@ async fn every_script_runs_on_lua_5_4() {
         let client = Client::connect(&url).await.unwrap();
         let lock = client.mutex("b").unwrap().ttl(TIMEOUT).lock_delay(Duration::from_secs(1));
         let detached = lock.acquire().await.unwrap().detach().await.unwrap();
-        let hold = client.claimed("b", detached.claim).unwrap();
+        let hold = client.detached_hold("b", detached.claim).unwrap();
         assert!(hold.renew(TIMEOUT).await.unwrap().is_some());
         assert_eq!(client.list().await.unwrap().len(), 1);
         assert_eq!(hold.release_abandoned(TIMEOUT).await.unwrap(), Released::Released);

@@ -6,9 +6,9 @@ use crate::support::redis_client::{eventually, long_terms, name};
 use crate::support::redlock::Servers;
 use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
 use leasehold::engines::redis::quorum::RedlockEngine;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
-use leasehold_core::{ClaimOptions, ReqNo, Want};
+use leasehold_core::{ClaimOptions, PermitRequest, ReqNo};
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(1);
@@ -313,7 +313,7 @@ async fn restarted_server_rejoins_under_any_host_name() {
 #[tokio::test]
 async fn permits_are_rejected_with_reason() {
     let servers = Servers::start(3);
-    let runtime = World::with_thread("redlock").unwrap();
+    let runtime = Runtime::with_thread("redlock").unwrap();
     let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
     let context = Context {
         client: runtime.random(),
@@ -325,7 +325,7 @@ async fn permits_are_rejected_with_reason() {
     let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
     let request =
         Request::new(name("a"), ClaimId::new(1, 1), long_terms(), Operation::Claim(options));
-    let reply = engine.send(Request { want: Want::new(1, 4).unwrap(), ..request });
+    let reply = engine.send(Request { want: PermitRequest::new(1, 4).unwrap(), ..request });
     let Some(Reply::Claim(Err(error))) = reply else { panic!("{reply:?}") };
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert!(error.to_string().contains("does not support semaphores"), "{error}");

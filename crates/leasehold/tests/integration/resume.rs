@@ -1,18 +1,18 @@
 //! A detached hold that another client resumes as a guard.
 
 use crate::support::scenarios::until;
-use leasehold::{ClaimState, Claimed, Client, ErrorKind, Guard, LostWhy, Released};
+use leasehold::{ClaimState, Client, DetachedHold, ErrorKind, Guard, LossReason, Released};
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(600);
 
 /// Returns the guard of one client, and its hold as another client sees it.
-async fn hold_lock(store: &str) -> (Guard, Client, Claimed) {
+async fn hold_lock(store: &str) -> (Guard, Client, DetachedHold) {
     let url = format!("memory:{store}");
     let (owner, other) =
         (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
     let guard = owner.mutex("a").unwrap().acquire().await.unwrap();
-    let hold = other.claimed("a", guard.claim()).unwrap();
+    let hold = other.detached_hold("a", guard.claim()).unwrap();
     (guard, other, hold)
 }
 
@@ -46,7 +46,7 @@ async fn resumed_guard_detects_revocation_before_third_of_ttl() {
     client.revoke("a", false).await.unwrap();
 
     until("no loss is reported", async || guard.remaining().is_zero()).await;
-    assert!(matches!(guard.lost().await, LostWhy::Store | LostWhy::Revoked));
+    assert!(matches!(guard.lost().await, LossReason::Store | LossReason::Revoked));
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
-use leasehold::{Client, ErrorKind, LostWhy};
+use leasehold::{Client, ErrorKind, LossReason};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::sentinel::{Deployment, PRIMARY_NAME, Sentinel};
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ async fn clients_leave_old_primary_that_resumes() {
     deployment.server(old_port).thaw();
     let contender = Client::connect(&deployment.url()).await.unwrap();
     // The new primary lacks the hold. The holder finds out, though the old one would renew it.
-    assert_eq!(guard.lost().await, LostWhy::Store);
+    assert_eq!(guard.lost().await, LossReason::Store);
     contender.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
 }
 

@@ -42,7 +42,7 @@ macro_rules! check_transactions {
         let revoke = assert_revoke_blocks(&other, &guard);
         sell!(pool, guard.transaction_check().unwrap(), revoke).await.unwrap();
 
-        other.revoke("it's one", true).await.unwrap();
+        other.revoke_now("it's one").await.unwrap();
         let next = acquire(&other, "it's one").await;
         sell!(pool, guard.transaction_check().unwrap(), async {})
             .await
@@ -147,7 +147,7 @@ async fn sqlite_transaction_fails_if_lock_was_lost() {
     let guard = acquire(&client, "it's one").await;
 
     sell(&guard).unwrap();
-    other.revoke("it's one", true).await.unwrap();
+    other.revoke_now("it's one").await.unwrap();
     let next = acquire(&other, "it's one").await;
     sell(&guard).expect_err("the lock was lost");
     sell(&next).unwrap();

@@ -1,7 +1,7 @@
 //! Collects the locks that are in use with a different number of permits than a client requested.
 
 use super::responses::CapacityMismatch;
-use leasehold::{ClientBuilder, Observed, Observer, What};
+use leasehold::{ClientBuilder, EventKind, LockEvent, Observer};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -25,8 +25,8 @@ impl MismatchQueue {
 }
 
 impl Observer for MismatchObserver {
-    fn saw(&self, event: &Observed) {
-        if let What::Capacity { in_use, wanted } = event.what {
+    fn on_event(&self, event: &LockEvent) {
+        if let EventKind::Capacity { in_use, wanted } = *event.kind() {
             // The client may be disconnecting.
             let _ =
                 self.0.send(CapacityMismatch { name: event.resource.to_string(), in_use, wanted });
@@ -34,7 +34,7 @@ impl Observer for MismatchObserver {
     }
 
     /// The store's reply follows at once, and the response to the `acquire` must include the event.
-    fn is_prompt(&self) -> bool {
+    fn is_inline(&self) -> bool {
         true
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::os::now;
 use futures_util::future::join_all;
-use leasehold::{Claimed, Client, Error, ErrorKind, Guard, HoldPolicy, Instant};
+use leasehold::{Client, DetachedHold, Error, ErrorKind, Guard, HoldPolicy, Instant};
 
 /// The locks of a hold that is or was detached, by their claim ids.
 pub struct DetachedLocks {
-    claims: Vec<Claimed>,
+    claims: Vec<DetachedHold>,
     min_hold_end: Instant,
 }
 
@@ -14,15 +14,16 @@ impl DetachedLocks {
     /// Also forbids handing the claim ids off to another hold, which a late release would harm.
     ///
     /// # Errors
-    /// See [`Client::claimed`].
+    /// See [`Client::detached_hold`].
     pub fn new(client: &Client, guards: &[Guard], min_hold_end: Instant) -> Result<Self, Error> {
         guards.iter().for_each(Guard::forbid_hand_off);
-        let claims = guards.iter().map(|guard| client.claimed(guard.resource(), guard.claim()));
+        let claims =
+            guards.iter().map(|guard| client.detached_hold(guard.resource(), guard.claim()));
         Ok(DetachedLocks { claims: claims.collect::<Result<_, _>>()?, min_hold_end })
     }
 
     /// Returns the claims, in the order of the guards.
-    pub fn claims(&self) -> &[Claimed] {
+    pub fn claims(&self) -> &[DetachedHold] {
         &self.claims
     }
 

@@ -10,7 +10,7 @@ use crate::store::notices;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use leasehold::{
-    Claimed, Client, Error, Guard, GuardSet, HoldPolicy, Instant, LostWhy, Notice, Released,
+    Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Notice, Released,
 };
 use std::fmt;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub struct ReleaseResult {
 #[derive(Clone, Copy, Debug)]
 pub enum HoldLoss {
     /// The agent itself lost the lease.
-    Lease(LostWhy),
+    Lease(LossReason),
     /// The hold reached its `max_hold_ms`.
     MaxHold,
     /// The client's process was stopped for longer than the TTL.
@@ -56,10 +56,10 @@ impl HoldLoss {
     /// Returns the value of the protocol's `reason` field.
     pub fn as_str(self) -> &'static str {
         match self {
-            HoldLoss::Lease(LostWhy::Ended) => "ended",
-            HoldLoss::Lease(LostWhy::Expired) => "expired",
-            HoldLoss::Lease(LostWhy::Revoked) => "revoked",
-            HoldLoss::Lease(LostWhy::Store) => "store",
+            HoldLoss::Lease(LossReason::Ended) => "ended",
+            HoldLoss::Lease(LossReason::Expired) => "expired",
+            HoldLoss::Lease(LossReason::Revoked) => "revoked",
+            HoldLoss::Lease(LossReason::Store) => "store",
             HoldLoss::Lease(_) => "other",
             HoldLoss::MaxHold => "max_hold",
             HoldLoss::Stopped => "stopped",
@@ -217,9 +217,9 @@ impl AgentHold {
         let guards = set.guards().to_vec();
         drop(set);
         let ticket = Ticket::new(&guards, &request, min_hold_end.since(now()), fingerprint)?;
-        let detach = async |(guard, hold): (Guard, &Claimed)| {
+        let detach = async |(guard, hold): (Guard, &DetachedHold)| {
             guard.detach().await?;
-            hold.renew(ttl).await?.ok_or_else(|| Error::lost(LostWhy::Store.to_string()))
+            hold.renew(ttl).await?.ok_or_else(|| Error::lost(LossReason::Store.to_string()))
         };
         let detached = try_join_all(guards.into_iter().zip(locks.claims()).map(detach));
         let unconfirmed =
@@ -246,7 +246,7 @@ impl AgentHold {
         }
         let cooldown = lock_delay.max(self.min_hold_end.since(now()));
         let release = async |guard: &Guard| {
-            let Ok(hold) = client.claimed(guard.resource(), guard.claim()) else { return };
+            let Ok(hold) = client.detached_hold(guard.resource(), guard.claim()) else { return };
             // The guard keeps the lock until the store replies.
             let is_held = || !guard.remaining().is_zero();
             if is_held() {

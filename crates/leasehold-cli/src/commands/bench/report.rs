@@ -97,7 +97,7 @@ impl MeasureReport {
             self.store,
             self.tasks,
             self.clients,
-            text::humane(Duration::from_millis(self.ttl_ms)),
+            text::format_duration(Duration::from_millis(self.ttl_ms)),
             self.uncontended.cycles_per_s,
             self.contended.hand_offs_per_s,
             self.contended.jain,
@@ -206,7 +206,7 @@ impl SaleReport {
 impl VerifyReport {
     /// Formats the results as human-readable text.
     pub fn to_text(&self) -> String {
-        let ttl = text::humane(Duration::from_millis(self.ttl_ms));
+        let ttl = text::format_duration(Duration::from_millis(self.ttl_ms));
         let mut second_run = self.runs.get(1).into_iter().flat_map(|run| run.rows(self.stock));
         let row = |(label, first): (&str, String)| {
             [label.into(), first, second_run.next().map(|(_, second)| second).unwrap_or_default()]

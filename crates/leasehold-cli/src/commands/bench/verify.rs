@@ -135,7 +135,8 @@ async fn clean_up(lock: &BenchLock, ttl: Duration, last_kill: Option<Instant>) {
 /// writes that entry, it drops the entries of dead clients.
 async fn purge_dead_clients(client: &Client, lock: &Mutex) -> Result<(), leasehold::Error> {
     let guard = lock.acquire().await?;
-    while client.inspect(lock.resource()).await?.holders.iter().all(|it| it.about.is_none()) {
+    while client.inspect(lock.resource()).await?.holders.iter().all(|it| it.client_info().is_none())
+    {
         sleep(Duration::from_millis(5)).await;
     }
     guard.release().await.map(|_| ())

@@ -50,7 +50,7 @@ impl ClaimBar {
     /// Returns the bar of an ongoing claim.
     pub fn new(role: ClaimRole, tracked: &TrackedClaim) -> ClaimBar {
         let info = &tracked.info;
-        let client = info.about.as_ref();
+        let client = info.client_info();
         ClaimBar {
             role,
             from: millis(tracked.began),

@@ -9,7 +9,7 @@ use crate::monitor::{
     ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, PollTime, Progress, Snapshot, Tracker,
 };
 use crate::output::view::{self, millis};
-use leasehold::diagnose::text::humane;
+use leasehold::diagnose::text::format_duration;
 use leasehold::{ClaimInfo, ClaimState, Inspection, Notice, ResourceName};
 use serde::Serialize;
 use std::collections::{HashMap, HashSet};
@@ -288,7 +288,7 @@ impl Records {
                 && now - hold.began > usual * LONG_HOLD_FACTOR
                 && !may_stand_by
             {
-                let (age, usual) = (humane(now - hold.began), humane(usual));
+                let (age, usual) = (format_duration(now - hold.began), format_duration(usual));
                 let holder = view::client_text(&hold.info);
                 let text = format!("held for {age} by {holder}; holds usually take up to {usual}");
                 add(IncidentKind::HeldLong, hold.began, text);

@@ -5,7 +5,7 @@ use super::model::{Model, Pane};
 use crate::args::COLUMNS_HELP;
 use crate::output::stderr::printable;
 use crate::output::view;
-use leasehold::diagnose::text::humane;
+use leasehold::diagnose::text::format_duration;
 use leasehold::engine::Inspection;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -130,10 +130,15 @@ fn summary_line(model: &Model) -> String {
 fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
     let age = |at: Duration| context.now.saturating_sub(at);
     let last_poll = model.health.last_poll.map(|(time, _)| time);
-    let note = last_poll
-        .map_or(String::new(), |time| format!(" — data is {} old", humane(age(time.received))));
+    let note = last_poll.map_or(String::new(), |time| {
+        format!(" — data is {} old", format_duration(age(time.received)))
+    });
     if let Some((since, reason)) = &model.health.down {
-        let text = format!("store down since {}: {}{note}", humane(age(*since)), printable(reason));
+        let text = format!(
+            "store down since {}: {}{note}",
+            format_duration(age(*since)),
+            printable(reason)
+        );
         return Some((text, TextKind::Alert));
     }
     let text = match (last_poll, model.health.progress) {
@@ -283,7 +288,7 @@ fn format_latency(duration: Duration) -> String {
     if duration < Duration::from_millis(10) {
         format!("{:.1}ms", duration.as_secs_f64() * 1000.0)
     } else {
-        humane(duration)
+        format_duration(duration)
     }
 }
 

@@ -196,7 +196,7 @@ async fn release_without_cooldown(
     guard: &Guard,
     outages: &OutageReporter,
 ) -> Result<Released, Error> {
-    let claimed = client.claimed(guard.resource(), guard.claim())?;
+    let claimed = client.detached_hold(guard.resource(), guard.claim())?;
     claimed.release_abandoned_retrying(Duration::ZERO, |error| is_outage(error, outages)).await
 }
 

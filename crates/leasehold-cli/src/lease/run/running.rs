@@ -12,7 +12,7 @@ use crate::os::signals::{self, ReceivedSignal, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::stderr::{print_message, printable};
 use crate::output::view::timestamp;
-use leasehold::diagnose::text::humane;
+use leasehold::diagnose::text::format_duration;
 use leasehold::{Instant, Renewal};
 use std::io;
 use std::time::Duration;
@@ -115,7 +115,7 @@ impl RunningCommand<'_> {
             }
             KeeperEvent::Ending => self.on_terminating(),
             KeeperEvent::TimedOut => {
-                let limit = humane(self.plan.max_runtime.unwrap_or_default());
+                let limit = format_duration(self.plan.max_runtime.unwrap_or_default());
                 let reason = format!("--max-runtime {limit} is reached");
                 print_message(format_args!("{reason}: terminating the command"));
                 (self.report.timed_out, self.report.error) = (true, Some(reason));
@@ -143,7 +143,7 @@ impl RunningCommand<'_> {
         }
         let reason = self.expiry_reason();
         let (name, deadline) = self.leases.next_deadline();
-        let left = humane(deadline.since(os::now()));
+        let left = format_duration(deadline.since(os::now()));
         print_message(format_args!(
             "the lock {name} expires in {left}: {reason}; ending the command"
         ));

@@ -81,11 +81,11 @@ fn to_wide(text: impl AsRef<OsStr>) -> Vec<u16> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold::world::World;
+    use leasehold::world::Runtime;
 
     #[test]
     fn clock_matches_library_clock() {
-        let world = World::with_thread("clock").unwrap();
+        let world = Runtime::with_thread("clock").unwrap();
         let (before, ours, after) = (world.now(), super::now(), world.now());
         assert!(before <= ours && ours <= after);
         world.stop();

@@ -214,7 +214,7 @@ fn max_hold_restarts_at_hand_off() {
             sim.reply_renewed(renew.no, None, true);
         }
     }
-    assert_eq!(sim.events(), [Event::Renewed, Event::Renewed, Event::Lost(LostWhy::Ended)]);
+    assert_eq!(sim.events(), [Event::Renewed, Event::Renewed, Event::Lost(LossReason::Ended)]);
 }
 
 #[test]

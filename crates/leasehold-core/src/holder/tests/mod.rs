@@ -43,7 +43,7 @@ fn token(n: u64) -> Token {
 }
 
 fn params(wait: Wait, policy: HoldPolicy, full_ttl: bool) -> Start {
-    let (claim, want, timing) = (ClaimId::new(1, 2), Want::ALL_OF_ONE, Timing::default());
+    let (claim, want, timing) = (ClaimId::new(1, 2), PermitRequest::MUTEX, Timing::default());
     Start { claim, want, policy, timing, wait, full_ttl, spare: 0, pause: Duration::ZERO, seed: 3 }
 }
 
@@ -385,7 +385,7 @@ fn renewal_delayed_past_max_hold_is_not_sent() {
     assert_eq!(sim.maybe_request(), None);
     assert_eq!((sim.holder.deadline(), sim.events()), (deadline, Vec::new()));
     sim.advance_to_wake();
-    assert_eq!(sim.events(), [Event::Lost(LostWhy::Ended)]);
+    assert_eq!(sim.events(), [Event::Lost(LossReason::Ended)]);
 }
 
 #[test]
@@ -411,7 +411,7 @@ fn unrenewed_hold_is_in_doubt_then_lost_for_good() {
     assert!(sim.events().contains(&Event::InDoubt));
     sim.now = deadline;
     sim.reply_renewed(renew.no, None, true);
-    assert_eq!(sim.events(), [Event::Lost(LostWhy::Expired)]);
+    assert_eq!(sim.events(), [Event::Lost(LossReason::Expired)]);
     assert_eq!(sim.holder.deadline(), None);
 }
 
@@ -478,7 +478,7 @@ fn fixed_lease_expires_without_renewal() {
         TimedHolder::holding(HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) });
     assert_eq!(sim.holder.poll_wake(), sim.holder.deadline());
     sim.advance_to_wake();
-    assert_eq!(sim.events(), [Event::Lost(LostWhy::Ended)]);
+    assert_eq!(sim.events(), [Event::Lost(LossReason::Ended)]);
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn no_renewal_is_sent_after_max_hold() {
         }
     }
     assert_eq!(renewals, 1);
-    assert_eq!(sim.events().last(), Some(&Event::Lost(LostWhy::Ended)));
+    assert_eq!(sim.events().last(), Some(&Event::Lost(LossReason::Ended)));
 }
 
 #[test]

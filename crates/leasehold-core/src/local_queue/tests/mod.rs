@@ -58,7 +58,7 @@ struct Process {
     /// The last one has the lock. The others were lost, and their tasks have not noticed yet.
     holds: Vec<TaskHold>,
     failed: Vec<(u32, Failed<Timeout>)>,
-    lost: Vec<LostWhy>,
+    lost: Vec<LossReason>,
     released: Vec<Released<Timeout>>,
 }
 
@@ -70,7 +70,7 @@ struct TaskHold {
 }
 
 enum Message {
-    ToStore(ClaimId, Want, Request),
+    ToStore(ClaimId, PermitRequest, Request),
     ToClient(ClaimId, Input<Timeout>),
 }
 
@@ -84,7 +84,7 @@ fn ms(ms: u64) -> Duration {
 
 fn options(policy: HoldPolicy) -> QueueOptions {
     QueueOptions {
-        want: Want::ALL_OF_ONE,
+        want: PermitRequest::MUTEX,
         policy,
         timing: Timing::default(),
         waits: true,
@@ -138,7 +138,7 @@ impl Simulation {
     /// Releases the oldest hold of the process. Returns true if the lock was handed off.
     fn release(&mut self, process: usize) -> bool {
         let hold = self.processes[process].holds.remove(0);
-        let handed_off = self.processes[process].queue.give_back(self.now, hold.claim, true);
+        let handed_off = self.processes[process].queue.release(self.now, hold.claim, true);
         self.settle(process);
         handed_off
     }
@@ -212,7 +212,7 @@ impl Simulation {
         }
     }
 
-    fn serve(&mut self, claim: ClaimId, want: Want, request: Request) {
+    fn serve(&mut self, claim: ClaimId, want: PermitRequest, request: Request) {
         self.requests += 1;
         let terms = Holder::<Timeout>::new(
             self.processes[claim.client() as usize].holder_params(claim),

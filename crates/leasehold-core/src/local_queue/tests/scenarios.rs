@@ -116,7 +116,7 @@ fn unused_grant_goes_to_next_task_at_once() {
     sim.run_until("the first", |sim| sim.holder(0) == Some(1));
     sim.advance(ms(15));
     let hold = sim.processes[0].holds.pop().unwrap();
-    assert!(sim.processes[0].queue.give_back(sim.now, hold.claim, false));
+    assert!(sim.processes[0].queue.release(sim.now, hold.claim, false));
     sim.settle(0);
     sim.advance(ms(1));
     assert_eq!(sim.holder(0), Some(2));
@@ -189,7 +189,7 @@ fn lost_hold_is_not_handed_off() {
     sim.advance(TTL);
     assert_eq!(
         (sim.processes[0].lost.as_slice(), sim.holder(0)),
-        ([LostWhy::Expired].as_slice(), Some(1))
+        ([LossReason::Expired].as_slice(), Some(1))
     );
     sim.frozen = false;
     assert!(!sim.release(0));
@@ -206,7 +206,7 @@ fn next_task_waits_for_release_of_revoked_hold() {
     sim.advance(ms(1000));
     assert_eq!(
         (sim.processes[0].lost.as_slice(), sim.holder(0)),
-        ([LostWhy::Revoked].as_slice(), Some(1))
+        ([LossReason::Revoked].as_slice(), Some(1))
     );
     sim.release(0);
     sim.run_until("the second", |sim| sim.holder(0) == Some(2));

@@ -24,7 +24,7 @@ use crate::engines::record::store::{Change, Claims, Notification, RecordStore, S
 use crate::error::Error;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::World;
+use crate::world::Runtime;
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
@@ -66,7 +66,7 @@ pub(crate) async fn connect_as(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
-    let tag_error = |error: Error| error.on(Etcd::NAME);
+    let tag_error = |error: Error| error.with_engine(Etcd::NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
     link.session().await.map_err(tag_error)?;
@@ -104,7 +104,7 @@ struct Etcd {
     link: Link<Session>,
     prefix: String,
     client: u64,
-    world: World,
+    world: Runtime,
     leases: LeaseTracker,
     timers: TimerBudget,
     /// Keyed by a record's retention time in seconds, which is a power of two.

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::World;
+use crate::world::Runtime;
 #[cfg(feature = "_simulation")]
 use crate::world::simulation::SimulatedPool;
 use hyper_util::rt::TokioIo;
@@ -33,7 +33,7 @@ pub(super) struct EtcdOpener {
     add_tls: AddTls,
     inbox: String,
     claims: Claims,
-    world: World,
+    world: Runtime,
 }
 
 /// The key that each connection watches, and the claims that get its notifications.
@@ -48,7 +48,7 @@ impl EtcdOpener {
         url: &StoreUrl,
         credentials: CredentialSource,
         WatchedInbox { key: inbox, claims }: WatchedInbox,
-        world: &World,
+        world: &Runtime,
     ) -> Result<EtcdOpener, Error> {
         let servers = Servers::from_url(url, 2379, credentials)
             .filter(|servers| servers.path.is_empty())

@@ -195,7 +195,7 @@ pub(super) fn to_error(status: Status) -> Error {
             Error::unavailable("the server rejected the request for now: try again")
         }
         Code::InvalidArgument => Error::unexpected_reply("the server rejected the request"),
-        _ => Error::unavailable("the server did not answer").maybe_done(),
+        _ => Error::unavailable("the server did not answer").with_unknown_outcome(),
     };
     error.caused_by(status_cause(&status))
 }

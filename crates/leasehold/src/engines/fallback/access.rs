@@ -3,7 +3,7 @@
 use super::{Route, Shared, State};
 use crate::engine::{DeferEvents, Engine, Reply};
 use crate::error::Error;
-use leasehold_core::access::{AccessReply, AccessRequest, AccessWish, WhichStore};
+use leasehold_core::access::{AccessOperation, AccessReply, AccessRequest, WhichStore};
 use leasehold_core::{ClaimReply, Instant, RequestError};
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ impl Shared {
             // The database may have missed this process's request to leave.
             let may_have_lease = now < state.registered_until;
             if no_holds && now >= due && (has_waiters || may_have_lease) {
-                let op = if has_waiters { self.join_operation(state) } else { AccessWish::Leave };
+                let op =
+                    if has_waiters { self.join_operation(state) } else { AccessOperation::Leave };
                 return self.start_request(state, now, op);
             }
             // It is too early for another request, so the waiting claims fail with the last error.
@@ -65,7 +66,7 @@ impl Shared {
         };
         let must_leave = access.store == WhichStore::First && state.health.is_down();
         if must_leave && no_holds {
-            let op = if has_waiters { self.join_operation(state) } else { AccessWish::Leave };
+            let op = if has_waiters { self.join_operation(state) } else { AccessOperation::Leave };
             return self.start_request(state, now, op);
         }
         if no_holds && !has_waiters && !self.is_lease_needed(state, now) {
@@ -73,11 +74,11 @@ impl Shared {
             let is_failing = access.store == WhichStore::First && state.health.is_failing();
             let is_idle = now.since(state.last_use) >= self.params.timeouts.renew_interval();
             if is_failing || (is_idle && now >= due) {
-                return self.start_request(state, now, AccessWish::Leave);
+                return self.start_request(state, now, AccessOperation::Leave);
             }
         }
         if now >= due {
-            return self.start_request(state, now, AccessWish::Renew { epoch: access.epoch });
+            return self.start_request(state, now, AccessOperation::Renew { epoch: access.epoch });
         }
         self.flush_waiting(state);
         let wake = if must_leave { due.min(self.holds_end(state)) } else { due };
@@ -90,7 +91,7 @@ impl Shared {
         let (no_holds, has_waiters) = (self.holds_no_lock(state, now), !state.waiting.is_empty());
         let has_left = state.lease.access(now).is_none();
         if no_holds && (!has_left || (has_waiters && now >= due)) {
-            let op = AccessWish::Join { store: WhichStore::First, either: false };
+            let op = AccessOperation::Join { store: WhichStore::First, either: false };
             return self.start_request(state, now, op);
         }
         let end = self.failback_end(state);
@@ -101,9 +102,9 @@ impl Shared {
         })
     }
 
-    fn start_request(&self, state: &mut State, now: Instant, op: AccessWish) -> Next {
+    fn start_request(&self, state: &mut State, now: Instant, op: AccessOperation) -> Next {
         let number = state.lease.send(now, op);
-        if op != AccessWish::Leave {
+        if op != AccessOperation::Leave {
             state.registered_until = now + self.params.timeouts.access_lease + DATABASE_TIMEOUT;
         }
         let mut request = self.access_request(number, op);
@@ -116,7 +117,7 @@ impl Shared {
         Next::Send(request)
     }
 
-    fn access_request(&self, number: u64, op: AccessWish) -> AccessRequest {
+    fn access_request(&self, number: u64, op: AccessOperation) -> AccessRequest {
         let (first, span) =
             (Arc::clone(&self.params.first_name), self.params.timeouts.access_lease);
         let (client, history) = (self.context.client, "".into());
@@ -139,12 +140,12 @@ impl Shared {
 
     /// Requests the store that this process prefers. Accepts the other one if other processes use
     /// it and it is reachable.
-    fn join_operation(&self, state: &State) -> AccessWish {
+    fn join_operation(&self, state: &State) -> AccessOperation {
         use super::Health::{Down, Failing, Recovering, Up};
         match state.health {
-            Up | Failing(..) => AccessWish::Join { store: WhichStore::First, either: true },
-            Recovering(_) => AccessWish::Join { store: WhichStore::Second, either: true },
-            Down(_) => AccessWish::Join { store: WhichStore::Second, either: false },
+            Up | Failing(..) => AccessOperation::Join { store: WhichStore::First, either: true },
+            Recovering(_) => AccessOperation::Join { store: WhichStore::Second, either: true },
+            Down(_) => AccessOperation::Join { store: WhichStore::Second, either: false },
         }
     }
 
@@ -178,11 +179,11 @@ impl Shared {
         let mut due = now + timeouts.probe_interval();
         if let Ok(reply) = &reply {
             let terms = (self.params.timing, timeouts.access_lease);
-            state.lease.answered(request.number, reply, terms);
+            state.lease.on_reply(request.number, reply, terms);
             self.schedule_failback(&mut state, reply);
             match request.wish {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
-                AccessWish::Leave => (state.registered_until, due) = (now, now),
+                AccessOperation::Leave => (state.registered_until, due) = (now, now),
                 _ => state.registered_until = now,
             }
         }
@@ -213,7 +214,8 @@ impl Shared {
         deadline: Instant,
     ) -> Result<AccessReply, Error> {
         let Some(database) = self.second.get() else { return Err(Error::unanswered()) };
-        let linger = if request.wish == AccessWish::Leave { self.linger_request() } else { None };
+        let linger =
+            if request.wish == AccessOperation::Leave { self.linger_request() } else { None };
         let linger = linger.map(|linger| database.access(linger, deadline));
         let reply = database.access(request.clone(), deadline);
         let reply = async move {
@@ -223,7 +225,7 @@ impl Shared {
             }
             reply.await
         };
-        self.runtime().until(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
+        self.runtime().timeout_at(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
     }
 
     /// Returns a request that keeps the database in use for a while after this process leaves, if
@@ -237,7 +239,7 @@ impl Shared {
             return None;
         }
         // The database's clock provides an increasing request number.
-        let (number, op) = (last.now.as_nanos(), AccessWish::Renew { epoch: last.epoch });
+        let (number, op) = (last.now.as_nanos(), AccessOperation::Renew { epoch: last.epoch });
         Some(AccessRequest { client: DUMMY_CLIENT, ..self.access_request(number, op) })
     }
 
@@ -314,12 +316,12 @@ impl Shared {
     /// Reads which store is in use. Fails if other clients use a different first store.
     pub(super) async fn check_other_clients(&self) -> Result<(), Error> {
         let deadline = self.runtime().now() + DATABASE_TIMEOUT;
-        let read = self.access_request(0, AccessWish::Look);
+        let read = self.access_request(0, AccessOperation::Look);
         let database = self.second.get().expect("the database is opened first");
         let mut reply = database.access(read, deadline).await?;
         if self.has_store_mismatch(&reply) && !self.context.events.is_read_only() {
             // Those clients may have exited, and left only the lease of a linger request behind.
-            let leave = self.access_request(u64::MAX, AccessWish::Leave);
+            let leave = self.access_request(u64::MAX, AccessOperation::Leave);
             reply =
                 database.access(AccessRequest { client: DUMMY_CLIENT, ..leave }, deadline).await?;
         }
@@ -338,8 +340,9 @@ impl Shared {
         let (which, epoch) = if self.params.local_unsafe {
             (if self.state().health.is_down() { WhichStore::Second } else { WhichStore::First }, 0)
         } else {
-            let reply =
-                self.call_database(&self.access_request(0, AccessWish::Look), deadline).await?;
+            let reply = self
+                .call_database(&self.access_request(0, AccessOperation::Look), deadline)
+                .await?;
             (reply.store, reply.epoch)
         };
         let store = self.store(which).cloned().ok_or_else(|| self.state().health.error())?;
@@ -353,13 +356,13 @@ impl Shared {
             state.closed = true;
             let now = self.runtime().now();
             let can_leave = now < state.registered_until && self.holds_no_lock(&state, now);
-            can_leave.then(|| state.lease.send(now, AccessWish::Leave))
+            can_leave.then(|| state.lease.send(now, AccessOperation::Leave))
         };
         self.mark_closed();
         if let Some(number) = request {
             // If this fails, the access lease expires by itself.
             let deadline = self.runtime().now() + DATABASE_TIMEOUT;
-            let request = self.access_request(number, AccessWish::Leave);
+            let request = self.access_request(number, AccessOperation::Leave);
             let _ = self.call_database(&request, deadline).await;
         }
     }

@@ -14,7 +14,7 @@ pub enum Fallback {
     /// The URL of a database. It decides which store is in use, so it must always be up.
     Store(String),
     /// **Unsafe**: the process falls back to in-memory locks, which exclude no other process.
-    /// Observers receive each use as [`What::Unprotected`](crate::What::Unprotected).
+    /// Observers receive each use as [`EventKind::Unprotected`](crate::EventKind::Unprotected).
     LocalUnsafe,
 }
 

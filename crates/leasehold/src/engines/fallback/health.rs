@@ -80,7 +80,7 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
     while !shared.state().closed {
         if shared.state().health.is_up() {
             let next = shared.runtime().now() + timeouts.failure_timeout();
-            if shared.runtime().until(next, shared.health_wakeup.notified()).await.is_none() {
+            if shared.runtime().timeout_at(next, shared.health_wakeup.notified()).await.is_none() {
                 shared.probe_if_idle().await;
             }
             continue;
@@ -110,7 +110,7 @@ impl Shared {
         let Some(store) = self.first.get().filter(|_| is_idle) else { return };
         let Ok(name) = ResourceName::new("leasehold-look") else { return };
         let deadline = now + PROBE_TIMEOUT;
-        let read = self.runtime().until(deadline, store.inspect(name, deadline)).await;
+        let read = self.runtime().timeout_at(deadline, store.inspect(name, deadline)).await;
         if let Err(error) = read.unwrap_or_else(|| Err(Error::unanswered()))
             && error.kind() == ErrorKind::Unavailable
         {
@@ -152,7 +152,7 @@ impl Shared {
             {
                 break outcome;
             }
-            if self.runtime().until(deadline, self.health_wakeup.notified()).await.is_none() {
+            if self.runtime().timeout_at(deadline, self.health_wakeup.notified()).await.is_none() {
                 break Err(Error::unanswered());
             }
         };

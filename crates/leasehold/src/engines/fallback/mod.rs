@@ -15,11 +15,11 @@ pub use config::Fallback;
 pub(crate) use params::{FallbackParams, Timeouts};
 
 use crate::engine::{
-    Answer, Capabilities, Context, DeferEvents, Engine, EventSender, Inspection, Operation, Reply,
-    Request, Usage,
+    Capabilities, Context, DeferEvents, Engine, EngineFuture, EventSender, Inspection, Operation,
+    Reply, Request, Usage,
 };
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use health::Health;
 use leasehold_core::access::{Access, AccessLease, AccessReply, WhichStore};
 use leasehold_core::{ClaimId, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName};
@@ -94,7 +94,7 @@ impl FallbackEngine {
     pub(crate) async fn connect(
         params: FallbackParams,
         context: Context,
-        open_second: impl FnOnce(Context) -> Answer<Arc<dyn Engine>>,
+        open_second: impl FnOnce(Context) -> EngineFuture<Arc<dyn Engine>>,
     ) -> Result<Arc<dyn Engine>, Error> {
         let now = context.world.now();
         let state = State {
@@ -167,7 +167,7 @@ impl Engine for FallbackEngine {
             spare_tokens: first.spare_tokens && second.spare_tokens,
             one_token_order: first.one_token_order && second.one_token_order,
             detached_holds: false,
-            longest_beat: first.longest_beat.max(second.longest_beat),
+            longest_beat: first.max_heartbeat_interval().max(second.max_heartbeat_interval()),
         }
     }
 
@@ -217,7 +217,7 @@ impl Engine for FallbackEngine {
         }
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             let (store, epoch) = shared.active_store(deadline).await?;
@@ -225,7 +225,7 @@ impl Engine for FallbackEngine {
         })
     }
 
-    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             // After a change of store, the caller times out, and then watches the other store.
@@ -235,12 +235,12 @@ impl Engine for FallbackEngine {
         })
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         let list = self.list_with_usage(deadline);
         Box::pin(async move { Ok(list.await?.0) })
     }
 
-    fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
+    fn list_with_usage(&self, deadline: Instant) -> EngineFuture<(Vec<Inspection>, Option<Usage>)> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             let (store, epoch) = shared.active_store(deadline).await?;
@@ -249,7 +249,7 @@ impl Engine for FallbackEngine {
         })
     }
 
-    fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
+    fn generation(&self, deadline: Instant) -> EngineFuture<Option<String>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.active_store(deadline).await?.0.generation(deadline).await })
     }
@@ -259,7 +259,7 @@ impl Engine for FallbackEngine {
         resource: ResourceName,
         permits: u32,
         deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             let (store, _) = shared.active_store(deadline).await?;
@@ -267,7 +267,7 @@ impl Engine for FallbackEngine {
         })
     }
 
-    fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
         // Redis keeps no data for a free lock.
         let database = self.shared.store(WhichStore::Second);
         database.expect("`connect` opens the second store").discard(resource, deadline)
@@ -277,7 +277,7 @@ impl Engine for FallbackEngine {
         self.shared.second.get().map(|database| database.warnings()).unwrap_or_default()
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             shared.close_and_leave().await;
@@ -301,7 +301,7 @@ impl Shared {
         self.state.locked()
     }
 
-    fn runtime(&self) -> &World {
+    fn runtime(&self) -> &Runtime {
         &self.context.world
     }
 

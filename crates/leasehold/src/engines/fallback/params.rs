@@ -1,13 +1,13 @@
 //! The parameters and timeouts of a fallback.
 
-use crate::engine::{Answer, Capabilities, Context, Engine, Reach};
+use crate::engine::{Capabilities, Context, Engine, EngineFuture, Reach};
 use crate::error::Error;
 use leasehold_core::Timing;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Opens the first store. Called again after a failure.
-pub(crate) type OpenFirst = Box<dyn Fn(Context) -> Answer<Arc<dyn Engine>> + Send + Sync>;
+pub(crate) type OpenFirst = Box<dyn Fn(Context) -> EngineFuture<Arc<dyn Engine>> + Send + Sync>;
 
 pub(crate) struct FallbackParams {
     /// The first store's address without secrets. It must be the same for all clients.

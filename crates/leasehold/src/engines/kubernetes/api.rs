@@ -5,7 +5,7 @@ use super::credentials::{RequestAuth, Secret};
 use crate::error::Error;
 use crate::net::http::{self, Http};
 use crate::net::tls::{self, Pem};
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, Request, Response, StatusCode, Url};
 use serde_json::Value;
@@ -31,7 +31,7 @@ pub(super) enum ApiResponse {
 
 impl Api {
     /// Does not connect yet. Fails with `Config` for invalid settings.
-    pub(super) fn new(cluster: Cluster, world: &World) -> Result<Api, Error> {
+    pub(super) fn new(cluster: Cluster, world: &Runtime) -> Result<Api, Error> {
         let http = Http::new(cluster.route.clone(), world)?;
         Ok(Api { http, cluster, certificate: Mutex::default() })
     }

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::net::file;
-use crate::world::World;
+use crate::world::Runtime;
 use chrono::DateTime;
 use leasehold_core::Instant;
 use serde_json::Value;
@@ -55,7 +55,7 @@ impl UserCredentials {
     /// # Errors
     /// `Unavailable` if the file or the plugin currently provides none. `Config` or `Permission`
     /// for a plugin that has never worked and needs the user to act.
-    pub(super) async fn current(&self, world: &World) -> Result<RequestAuth, Error> {
+    pub(super) async fn current(&self, world: &Runtime) -> Result<RequestAuth, Error> {
         let authorization = match self {
             UserCredentials::None => None,
             UserCredentials::Fixed(secret) => Some(secret.clone()),
@@ -130,7 +130,7 @@ impl ExecPlugin {
         ExecPlugin { command, arguments, env, install_hint: None, state: Mutex::default() }
     }
 
-    async fn current(&self, world: &World) -> Result<RequestAuth, Error> {
+    async fn current(&self, world: &Runtime) -> Result<RequestAuth, Error> {
         let mut state = self.state.lock().await;
         let valid_for = |last: &Option<ExecCredential>, margin: u64| {
             let is_fresh = |entry: &&ExecCredential| {
@@ -156,7 +156,7 @@ impl ExecPlugin {
         &self,
         state: &mut PluginState,
         has_token: bool,
-        world: &World,
+        world: &Runtime,
     ) -> Result<ExecCredential, Error> {
         let now = world.now();
         let running =
@@ -167,7 +167,7 @@ impl ExecPlugin {
         };
         let (started, output) = state.running.insert(running);
         let deadline = if has_token { *started + REFRESH_TIMEOUT } else { now + LOGIN_TIMEOUT };
-        let Some(output) = world.until(deadline, output).await else {
+        let Some(output) = world.timeout_at(deadline, output).await else {
             return Err(self.plugin_error(ErrorKind::Unavailable, "it is still running"));
         };
         state.running = None;
@@ -180,7 +180,7 @@ impl ExecPlugin {
         command.args(&self.arguments).envs(self.env.iter().cloned()).stdin(Stdio::null());
         let (sender, output) = oneshot::channel();
         // The client may have been dropped.
-        World::thread("leasehold-login", move || drop(sender.send(command.output())))
+        Runtime::thread("leasehold-login", move || drop(sender.send(command.output())))
             .map_err(|error| self.plugin_error(ErrorKind::Unavailable, &error.to_string()))?;
         Ok(output)
     }
@@ -262,7 +262,7 @@ mod tests {
     use std::fs;
 
     impl ExecPlugin {
-        async fn token(&self, world: &World) -> Result<String, Error> {
+        async fn token(&self, world: &Runtime) -> Result<String, Error> {
             Ok(self.current(world).await?.authorization.unwrap().0.replace("Bearer ", ""))
         }
     }
@@ -274,7 +274,8 @@ mod tests {
 
     #[tokio::test]
     async fn plugin_token_is_cached_until_it_expires() {
-        let (world, folder) = (World::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
+        let (world, folder) =
+            (Runtime::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
         let runs = folder.path().join("runs");
         let script = |end: &str| {
             format!(
@@ -292,7 +293,8 @@ mod tests {
 
     #[tokio::test]
     async fn slow_plugin_run_serves_a_later_request() {
-        let (world, folder) = (World::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
+        let (world, folder) =
+            (Runtime::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
         let (runs, gate) = (folder.path().join("runs"), folder.path().join("go"));
         let plugin = plugin(&format!(
             r#"echo >> {}; until [ -e {} ]; do sleep 0.05; done; echo '{{"status":{{"token":"t7"}}}}'"#,
@@ -301,7 +303,7 @@ mod tests {
         ));
         for _ in 0..2 {
             assert!(
-                World::within(Duration::from_millis(200), plugin.token(&world)).await.is_none()
+                Runtime::timeout(Duration::from_millis(200), plugin.token(&world)).await.is_none()
             );
         }
         fs::write(&gate, "").unwrap();
@@ -311,7 +313,7 @@ mod tests {
 
     #[tokio::test]
     async fn valid_token_is_still_used_while_plugin_fails() {
-        let (world, plugin) = (World::with_thread("login").unwrap(), plugin("exit 127"));
+        let (world, plugin) = (Runtime::with_thread("login").unwrap(), plugin("exit 127"));
         let auth = RequestAuth { authorization: Some(Secret::bearer("old")), certificate: None };
         assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Config);
         let expire_at = async |end| {
@@ -327,7 +329,7 @@ mod tests {
 
     #[tokio::test]
     async fn plugin_error_names_command_and_stderr() {
-        let world = World::with_thread("login").unwrap();
+        let world = Runtime::with_thread("login").unwrap();
         let error = plugin("echo log in first >&2; exit 1").token(&world).await.unwrap_err();
         assert!(error.to_string().contains("sh, ") && error.to_string().ends_with("log in first"));
     }

@@ -8,7 +8,7 @@ use crate::engines::record::store_clock;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::finding::text::quoted;
-use crate::world::World;
+use crate::world::Runtime;
 use reqwest::Method;
 use serde_json::json;
 
@@ -19,8 +19,8 @@ const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects this user.
-pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    let tag_error = |error: Error| error.on(Kubernetes::NAME);
+pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>, Error> {
+    let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
     let cluster = Cluster::find(&cluster::parse_url(url).map_err(tag_error)?).map_err(tag_error)?;
     let api = Api::new(cluster, world).map_err(tag_error)?;
     let mut findings = Vec::new();

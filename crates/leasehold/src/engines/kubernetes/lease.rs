@@ -108,7 +108,7 @@ pub(super) fn with_record(
     let stored = Stored { version: 1, token_base: 1, text: record.to_owned(), ..Stored::absent() };
     let inspection = text::inspect(name.clone(), &stored);
     let inspection = inspection.unwrap_or_else(|_| Inspection::free(name.clone()));
-    let holder = match inspection.holders.iter().find_map(|holder| holder.about.as_ref()) {
+    let holder = match inspection.holders.iter().find_map(|holder| holder.client_info()) {
         Some(client) => format!("{}/{}/{}", client.host, client.program, client.pid),
         None => "leasehold".to_owned(),
     };

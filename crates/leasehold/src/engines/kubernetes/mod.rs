@@ -26,7 +26,7 @@ use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use api::{Api, ApiResponse};
 use cluster::{Cluster, LeaseNames};
 use lease::{LABEL_KEY, Lease, field_manager, remove_record_patch, resource_version, with_record};
@@ -49,7 +49,7 @@ use watch::LeaseWatches;
 /// # Cancel safety
 /// If the future is dropped, its request stops within 10 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let tag_error = |error: Error| error.on(Kubernetes::NAME);
+    let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
     let address = cluster::parse_url(url).map_err(tag_error)?;
     let cluster = Cluster::find(&address).map_err(tag_error)?;
     let shared = Arc::new(Namespace {
@@ -123,7 +123,7 @@ struct Kubernetes {
 struct Namespace {
     api: Api,
     lease_names: Option<LeaseNames>,
-    world: World,
+    world: Runtime,
     leases: LeaseTracker,
     clock: StoreClock,
     /// The cached result of [`timestamps_updates`].

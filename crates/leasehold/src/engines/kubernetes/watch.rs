@@ -59,7 +59,8 @@ impl Namespace {
     async fn run_watch(self: Arc<Namespace>, name: ResourceName) {
         while self.is_awaited(&name) {
             // Errors are left to the waiter's own requests.
-            let loaded = self.world.until(self.world.now() + IDLE_TIMEOUT, self.load(&name)).await;
+            let loaded =
+                self.world.timeout_at(self.world.now() + IDLE_TIMEOUT, self.load(&name)).await;
             if let Some(Ok(stored)) = loaded {
                 self.publish(&name, stored);
             }
@@ -69,7 +70,7 @@ impl Namespace {
             let path = self.api.leases_path(&path);
             let opening = self.api.request(Method::GET, &path, None);
             if let Some(Ok(events)) =
-                self.world.until(self.world.now() + IDLE_TIMEOUT, opening).await
+                self.world.timeout_at(self.world.now() + IDLE_TIMEOUT, opening).await
                 && events.status().is_success()
             {
                 self.read_events(&name, events).await;
@@ -125,7 +126,7 @@ impl Namespace {
     async fn read_events(&self, name: &ResourceName, mut events: Response) {
         let mut buffer = Vec::new();
         while self.is_awaited(name) {
-            match self.world.until(self.world.now() + RETRY_INTERVAL, events.chunk()).await {
+            match self.world.timeout_at(self.world.now() + RETRY_INTERVAL, events.chunk()).await {
                 // This client's own write was not reported, so the connection may be dead.
                 None if self.is_behind(name) => return,
                 None => continue,

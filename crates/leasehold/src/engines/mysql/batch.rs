@@ -114,13 +114,15 @@ async fn run_writes(
         Err(ScriptError { index: 0, error }) if is_guarded && errors::is_from_guard(&error) => {
             return Ok(None);
         }
-        Err(ScriptError { index, error }) if index >= read_index => Err(error.maybe_done())?,
+        Err(ScriptError { index, error }) if index >= read_index => {
+            Err(error.with_unknown_outcome())?
+        }
         Err(error) => Err(batch_error(error))?,
     };
     let missing_log = || Error::unexpected_reply("the server did not report the writes of a batch");
     let log = results[read_index + 1].rows.first().and_then(|row| column::<String>(row, 0).ok());
     let log = log.as_deref().and_then(parse_log).ok_or_else(missing_log)?;
-    let records = parse_records(&results[read_index]).map_err(Error::maybe_done)?;
+    let records = parse_records(&results[read_index]).map_err(Error::with_unknown_outcome)?;
     Ok(Some(Outcome { log, records }))
 }
 

@@ -6,7 +6,7 @@ use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::net::dial;
-use crate::world::World;
+use crate::world::Runtime;
 use mysql_async::prelude::Queryable;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,14 +15,14 @@ use std::time::Duration;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the server at `url`, and creates nothing. Fails if it is unreachable or rejects the user.
-pub(crate) async fn diagnose(url: &str, runtime: &World) -> Result<Vec<Finding>, Error> {
-    let target = Target::parse(url).map_err(|error| error.on(Mysql::NAME))?;
+pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
+    let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
     let timed_out = dial::no_connection(&target.endpoint, ErrorKind::TimedOut);
     let name = target.database().to_owned();
     let settings =
         dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(target, runtime)).await;
     let (settings, tables) =
-        settings.unwrap_or(Err(timed_out)).map_err(|error| error.on(Mysql::NAME))?;
+        settings.unwrap_or(Err(timed_out)).map_err(|error| error.with_engine(Mysql::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =
         vec![Finding::ok("mysql.version", "the server supports locks", value("version"))];
@@ -73,7 +73,7 @@ fn check_dedicated(name: &str, tables: &[String]) -> Finding {
 /// Reads the settings that affect locks, and the names of the tables.
 async fn read_settings(
     target: Target,
-    runtime: &World,
+    runtime: &Runtime,
 ) -> Result<(BTreeMap<String, String>, Vec<String>), Error> {
     let opener = MysqlOpener::new(target, runtime, true);
     let (mut conn, setup_sql) = opener.connect().await?;

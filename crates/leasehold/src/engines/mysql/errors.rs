@@ -47,7 +47,9 @@ pub(super) fn is_rolled_back(error: &Error) -> bool {
 pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
     let MyError::Server(server) = &error else {
         let cause = dial::root_cause(&error);
-        return Error::unavailable("the connection was lost").caused_by(cause).maybe_done();
+        return Error::unavailable("the connection was lost")
+            .caused_by(cause)
+            .with_unknown_outcome();
     };
     let mapped = match server.code {
         1205 => Error::unavailable(LOCK_WAIT_MESSAGE),
@@ -68,7 +70,7 @@ pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
         1665 => Error::config("locks do not work with binlog_format = STATEMENT")
             .with_fix_sql("SET GLOBAL binlog_format = 'MIXED';"),
         code if DISCONNECTED.contains(&code) => {
-            Error::unavailable("the server closed the connection").maybe_done()
+            Error::unavailable("the server closed the connection").with_unknown_outcome()
         }
         code => Error::unexpected_reply(format!("the server returned error {code}")),
     };

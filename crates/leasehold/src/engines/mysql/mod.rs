@@ -19,7 +19,7 @@ use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::net::dial;
 use crate::url::CredentialSource;
-use crate::world::World;
+use crate::world::Runtime;
 use config::Target;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
@@ -48,13 +48,13 @@ pub(crate) async fn connect_with_credentials(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let target = Target::parse(url).map_err(|error| error.on(Mysql::NAME))?;
+    let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
     let target = Target { credentials, ..target };
     let opener = Arc::new(MysqlOpener::new(target, &context.world, context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
     let store =
         Mysql { batcher: Batcher::new(Arc::clone(&opener), opener, &context.world, &claims) };
-    store.batcher.link().session().await.map_err(|error| error.on(Mysql::NAME))?;
+    store.batcher.link().session().await.map_err(|error| error.with_engine(Mysql::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -242,7 +242,7 @@ fn column<T: mysql_async::prelude::FromValue>(row: &Row, index: usize) -> Result
 
 struct MysqlOpener {
     target: Target,
-    runtime: World,
+    runtime: Runtime,
     read_only: bool,
     /// Set if this client has created the table in a database that may be an application's.
     warning: OnceLock<String>,
@@ -262,7 +262,7 @@ impl Opener for MysqlOpener {
 }
 
 impl MysqlOpener {
-    fn new(target: Target, runtime: &World, read_only: bool) -> MysqlOpener {
+    fn new(target: Target, runtime: &Runtime, read_only: bool) -> MysqlOpener {
         MysqlOpener { target, runtime: runtime.clone(), read_only, warning: OnceLock::new() }
     }
 
@@ -348,7 +348,7 @@ impl MysqlOpener {
     /// has. Returns whether the server numbers writes in the way that [`PUT`] requires.
     async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
         // Connections of one client may do this at the same time.
-        let reserved = ResourceName::reserved(&format!("{:016x}", World::unique()));
+        let reserved = ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()));
         let name = reserved.as_str();
         conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,)).await?;
         let (mut is_supported, mut version) = (true, 0);

@@ -3,7 +3,7 @@
 use super::errors;
 use crate::engines::record::link::IoTask;
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, Params, Row, Value};
@@ -22,7 +22,7 @@ pub(super) struct Session {
     requests: mpsc::UnboundedSender<(Query, oneshot::Sender<Results>)>,
     /// When the server last responded, by a clock that counts suspend.
     last_used: Arc<Mutex<Instant>>,
-    runtime: World,
+    runtime: Runtime,
 }
 
 /// The result of a statement. For the statements of a script, only `rows` is set.
@@ -48,7 +48,7 @@ enum Query {
 
 impl Session {
     /// Returns the handle, and the task that serves it until the connection becomes unusable.
-    pub(super) fn new(conn: Conn, setup_sql: String, runtime: &World) -> (Session, IoTask) {
+    pub(super) fn new(conn: Conn, setup_sql: String, runtime: &Runtime) -> (Session, IoTask) {
         let last_used = Arc::new(Mutex::new(runtime.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
         let connection = Connection { conn, setup_sql, multi_statement: true };
@@ -78,7 +78,7 @@ impl Session {
         let to_error = |error| ScriptError { index: 0, error };
         let (reply, response) = oneshot::channel();
         self.requests.send((query, reply)).map_err(|_| to_error(lost_error()))?;
-        response.await.unwrap_or_else(|_| Err(to_error(lost_error().maybe_done())))
+        response.await.unwrap_or_else(|_| Err(to_error(lost_error().with_unknown_outcome())))
     }
 }
 
@@ -94,15 +94,15 @@ impl Connection {
         mut self,
         mut inbox: mpsc::UnboundedReceiver<(Query, oneshot::Sender<Results>)>,
         last_used: Arc<Mutex<Instant>>,
-        runtime: World,
+        runtime: Runtime,
     ) {
         loop {
-            let is_usable = match World::within(PING_INTERVAL, inbox.recv()).await {
+            let is_usable = match Runtime::timeout(PING_INTERVAL, inbox.recv()).await {
                 Some(Some((_, reply))) if reply.is_closed() => continue,
                 Some(Some((query, reply))) => self.respond(query, reply).await,
                 Some(None) => false,
                 None => {
-                    matches!(World::within(PING_INTERVAL, self.conn.ping()).await, Some(Ok(())))
+                    matches!(Runtime::timeout(PING_INTERVAL, self.conn.ping()).await, Some(Ok(())))
                 }
             };
             if !is_usable {

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::net::http::{self, Http, HttpRoute};
 use crate::url::Url;
 use crate::url::settings::{StoreUrl, decode};
-use crate::world::World;
+use crate::world::Runtime;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
 impl Bucket {
     /// Does not connect yet. Fails with `Config` for an invalid URL or host settings, and with
     /// `Permission` without credentials.
-    pub(super) fn new(url: &str, world: &World) -> Result<Bucket, Error> {
+    pub(super) fn new(url: &str, world: &Runtime) -> Result<Bucket, Error> {
         let (address, parsed) = parse_url(url)?;
         let folder = Path::parse(&address.folder).map_err(|error| {
             Error::config("the prefix in the URL is not valid in an object name").caused_by(error)

@@ -5,7 +5,7 @@
 
 use crate::error::Error;
 use crate::net::dial;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use object_store::CredentialProvider;
 use std::fmt;
@@ -47,7 +47,7 @@ impl RenewalFailure {
 pub(super) struct RenewingProvider<T>(Arc<Renewer<T>>);
 
 struct Renewer<T> {
-    world: World,
+    world: Runtime,
     /// True if the thread of `world` serves only these renewals.
     owns_runtime: bool,
     failure: RenewalFailure,
@@ -68,7 +68,7 @@ impl<T: Send + Sync + 'static> RenewingProvider<T> {
     pub(super) fn on_runtime(
         source: SharedProvider<T>,
         failure: RenewalFailure,
-        world: &World,
+        world: &Runtime,
     ) -> SharedProvider<T> {
         RenewingProvider::start(vec![source], failure, world.clone(), false)
     }
@@ -78,7 +78,7 @@ impl<T: Send + Sync + 'static> RenewingProvider<T> {
         sources: Vec<SharedProvider<T>>,
         failure: RenewalFailure,
     ) -> Result<SharedProvider<T>, Error> {
-        let world = World::with_thread("leasehold-login")
+        let world = Runtime::with_thread("leasehold-login")
             .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
         Ok(RenewingProvider::start(sources, failure, world, true))
     }
@@ -86,7 +86,7 @@ impl<T: Send + Sync + 'static> RenewingProvider<T> {
     fn start(
         sources: Vec<SharedProvider<T>>,
         failure: RenewalFailure,
-        world: World,
+        world: Runtime,
         owns_runtime: bool,
     ) -> SharedProvider<T> {
         let state =
@@ -106,7 +106,7 @@ impl<T> Drop for RenewingProvider<T> {
 impl<T: Send + Sync + 'static> Renewer<T> {
     async fn current(self: &Arc<Self>) -> Result<Arc<T>, Error> {
         if let Some((deadline, mut running)) = self.ensure_renewal()
-            && self.world.until(deadline, running.changed()).await.is_none()
+            && self.world.timeout_at(deadline, running.changed()).await.is_none()
             && self.failure.get().is_none()
         {
             self.failure.set(Some(timeout_error()));
@@ -143,7 +143,7 @@ impl<T: Send + Sync + 'static> Renewer<T> {
     async fn renew(&self) {
         let (sources, mut first_error) = (self.state.locked().sources.clone(), None);
         for source in sources {
-            let renewed = World::within(RENEWAL_TIMEOUT, source.get_credential()).await;
+            let renewed = Runtime::timeout(RENEWAL_TIMEOUT, source.get_credential()).await;
             let error = match renewed {
                 Some(Ok(credentials)) => {
                     let mut state = self.state.locked();

@@ -6,7 +6,7 @@ use crate::engines::record::store::RecordStore;
 use crate::engines::record::store_clock;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::World;
+use crate::world::Runtime;
 use std::time::Duration;
 
 /// A larger skew gets a warning. S3 rejects requests from a host whose clock is 15 minutes off.
@@ -16,8 +16,8 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// Fails if the store is unreachable, rejects this user, or has no conditional writes.
-pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    let tag_error = |error: Error| error.on(Objects::NAME);
+pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>, Error> {
+    let tag_error = |error: Error| error.with_engine(Objects::NAME);
     let bucket = Bucket::new(url, world).map_err(tag_error)?;
     let etags = bucket.probe(world).run().await.map_err(tag_error)?;
     let store_time = super::clock::read(&bucket, etags).await.map_err(tag_error)?;

@@ -28,7 +28,7 @@ use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use config::Bucket;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
@@ -54,7 +54,7 @@ use transport::to_error;
 /// # Cancel safety
 /// If the future is dropped, its requests stop within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let tag_error = |error: Error| error.on(Objects::NAME);
+    let tag_error = |error: Error| error.with_engine(Objects::NAME);
     let bucket = Bucket::new(url, &context.world).map_err(tag_error)?;
     let probe = bucket.probe(&context.world);
     let (http, read_only) = (Arc::clone(&bucket.http), context.events.is_read_only());
@@ -85,7 +85,7 @@ struct Objects {
     bucket: Bucket,
     etags: EtagForm,
     read_only: bool,
-    world: World,
+    world: Runtime,
     leases: LeaseTracker,
     clock: StoreClock,
     versions: Mutex<HashMap<ResourceName, CachedVersion>>,
@@ -119,7 +119,7 @@ fn parse_content(text: &str) -> Option<(u64, &str, &str)> {
 }
 
 impl Bucket {
-    fn probe(&self, world: &World) -> Probe {
+    fn probe(&self, world: &Runtime) -> Probe {
         Probe { store: Arc::clone(&self.store), folder: self.folder.clone(), world: world.clone() }
     }
 }

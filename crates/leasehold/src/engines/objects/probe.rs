@@ -5,7 +5,7 @@
 
 use super::transport::{no_conditional_writes, to_error};
 use crate::error::{Error, ErrorKind};
-use crate::world::World;
+use crate::world::Runtime;
 use futures_util::future::select;
 use object_store::path::Path;
 use object_store::{
@@ -59,7 +59,7 @@ const MAX_ATTEMPTS: usize = 3;
 pub(super) struct Probe {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) folder: Path,
-    pub(super) world: World,
+    pub(super) world: Runtime,
 }
 
 impl Probe {

@@ -169,7 +169,9 @@ pub(super) fn to_error(error: object_store::Error) -> Error {
         return inner.clone();
     }
     let cause = dial::root_cause(&error);
-    Error::unavailable("the server sent an invalid response").caused_by(cause).maybe_done()
+    Error::unavailable("the server sent an invalid response")
+        .caused_by(cause)
+        .with_unknown_outcome()
 }
 
 #[cfg(test)]

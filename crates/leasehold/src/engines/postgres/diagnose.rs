@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::net::dial;
-use crate::world::World;
+use crate::world::Runtime;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -22,15 +22,16 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Checks the server at `url`. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(
     url: &str,
-    runtime: &World,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let target = Target::parse(url).map_err(|error| error.on(Postgres::NAME))?;
+    let target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
     let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
     let settings =
         dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(target, runtime, read_only))
             .await;
-    let settings = settings.unwrap_or(Err(timed_out)).map_err(|error| error.on(Postgres::NAME))?;
+    let settings =
+        settings.unwrap_or(Err(timed_out)).map_err(|error| error.with_engine(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =
         vec![Finding::ok("postgres.version", "the server supports locks", value("server_version"))];
@@ -96,7 +97,7 @@ fn check_schemas(all: &str, current: &str) -> Finding {
 /// Reads the settings that affect locks.
 async fn read_settings(
     target: Target,
-    runtime: &World,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<BTreeMap<String, String>, Error> {
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only));

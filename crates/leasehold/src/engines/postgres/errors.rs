@@ -18,7 +18,9 @@ pub(super) fn statement_error(error: PgError, sql: &Sql) -> Error {
 
 fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
     let Some(response) = error.as_db_error().cloned() else {
-        return Error::unavailable("the connection was lost").caused_by(error).maybe_done();
+        return Error::unavailable("the connection was lost")
+            .caused_by(error)
+            .with_unknown_outcome();
     };
     let unavailable = |reason: &str| Error::unavailable(format!("{server} {reason}"));
     let mapped = match response.code().code() {
@@ -34,7 +36,7 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
             unavailable("has too many connections, a full disk, or no free memory")
         }
         code if code.starts_with("57") || code.starts_with("08") => {
-            unavailable("closed the connection").maybe_done()
+            unavailable("closed the connection").with_unknown_outcome()
         }
         code => Error::unexpected_reply(format!("{server} returned error {code}")),
     };

@@ -19,7 +19,7 @@ use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::net::dial;
 use crate::url::CredentialSource;
-use crate::world::World;
+use crate::world::Runtime;
 use config::{Host, Target};
 use futures_util::StreamExt;
 use futures_util::future::{poll_fn, try_join_all};
@@ -58,7 +58,7 @@ pub(crate) async fn connect_with_credentials(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let mut target = Target::parse(url).map_err(|error| error.on(Postgres::NAME))?;
+    let mut target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
     target.credentials = credentials;
     let target = Arc::new(target);
     let claims = Claims::new(context.events.clone());
@@ -72,7 +72,7 @@ pub(crate) async fn connect_with_credentials(
     };
     let store =
         Postgres { batcher: Batcher::new(opener(true), opener(false), &context.world, &claims) };
-    store.batcher.link().session().await.map_err(|error| error.on(Postgres::NAME))?;
+    store.batcher.link().session().await.map_err(|error| error.with_engine(Postgres::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -176,7 +176,7 @@ struct PgOpener {
     schemas: OnceLock<String>,
     /// True if this client has created the tables.
     created: AtomicBool,
-    runtime: World,
+    runtime: Runtime,
 }
 
 impl Opener for PgOpener {
@@ -223,7 +223,7 @@ impl PgOpener {
         loop {
             let next = attempts.next();
             let next = if connected.is_ok() {
-                World::within(MIN_HOST_TIMEOUT.max(self.runtime.now().since(started)), next)
+                Runtime::timeout(MIN_HOST_TIMEOUT.max(self.runtime.now().since(started)), next)
                     .await
                     .flatten()
             } else {

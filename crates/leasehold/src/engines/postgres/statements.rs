@@ -48,7 +48,7 @@ impl BatchDatabase for PgOpener {
         if !oversized.is_empty() {
             // A newer record is just as good: the engine checks whether it has the queue entry.
             let loaded = self.query(link, sql::LOAD_MANY, &[&oversized]).await;
-            for row in loaded.map_err(Error::maybe_done)? {
+            for row in loaded.map_err(Error::with_unknown_outcome)? {
                 if let Some((_, record)) = by_name.get_mut(row_name(&row)?) {
                     *record = parse_row(&row)?;
                 }

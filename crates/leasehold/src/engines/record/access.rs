@@ -5,13 +5,13 @@ use super::store::{Change, RecordStore, TIME_ZERO, Write};
 use super::text::parse_error;
 use crate::error::Error;
 use leasehold_core::ResourceName;
-use leasehold_core::access::{AccessRecord, AccessReply, AccessRequest, AccessWish};
+use leasehold_core::access::{AccessOperation, AccessRecord, AccessReply, AccessRequest};
 
 impl<S: RecordStore> Locks<S> {
     /// Appends the request to the record, which takes one round trip and never conflicts. Each
     /// reader replays all appended requests.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
-        if matches!(request.wish, AccessWish::Join { .. }) {
+        if matches!(request.wish, AccessOperation::Join { .. }) {
             request.history = S::TIMELINE_MARKER.into();
         }
         let request = &request;
@@ -20,8 +20,9 @@ impl<S: RecordStore> Locks<S> {
             // Every lock of this client depends on this lease.
             scheduler.set_renewing(&name, true);
         }
-        let read = AccessRequest { wish: AccessWish::Look, history: "".into(), ..request.clone() };
-        let stored = if request.wish == AccessWish::Look {
+        let read =
+            AccessRequest { wish: AccessOperation::Look, history: "".into(), ..request.clone() };
+        let stored = if request.wish == AccessOperation::Look {
             self.store.load(&name).await?
         } else {
             let mut record = AccessRecord::default();

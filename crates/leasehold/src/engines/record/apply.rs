@@ -174,7 +174,7 @@ impl<S: RecordStore> Locks<S> {
         let replies = update.replies.into_iter().zip(requests);
         let resolve = |(reply, request): (RecordReply, &Request)| {
             to_reply(reply, request, version)
-                .unwrap_or_else(|error| request.refuse(error.on(S::NAME)))
+                .unwrap_or_else(|error| request.refuse(error.with_engine(S::NAME)))
         };
         replies.map(resolve).collect()
     }
@@ -254,7 +254,7 @@ struct Update {
     /// The grants to other claims.
     grants: Vec<Grant>,
     revoked: Vec<ClaimId>,
-    /// The waiters that must repeat their request: see [`Record::to_ask_again`].
+    /// The waiters that must repeat their request: see [`Record::waiter_to_notify`].
     to_retry: Vec<ClaimId>,
     /// Claims that expect a different number of permits, each with the number in use.
     wrong_capacity: Vec<(ClaimId, u32)>,
@@ -290,7 +290,7 @@ impl Update {
                 let capacity = record.other_capacity(request.want);
                 update.wrong_capacity.extend(capacity.map(|capacity| (request.claim, capacity)));
             }
-            update.to_retry.extend(record.to_ask_again(padded.operation));
+            update.to_retry.extend(record.waiter_to_notify(padded.operation));
             update.replies.push(reply);
             update.grants.extend(grants);
             update.revoked.extend(revoked);
@@ -350,7 +350,8 @@ fn reply_without_write(
 
 /// Converts a reply, and resolves its tokens against `base`, the version of the write.
 pub(super) fn to_reply(reply: RecordReply, request: &Request, base: u64) -> Result<Reply, Error> {
-    let too_large = || Error::config("the store's versions are too large for a token").maybe_done();
+    let too_large =
+        || Error::config("the store's versions are too large for a token").with_unknown_outcome();
     let mut reply = reply.resolve(base).ok_or_else(too_large)?;
     let bound = match &mut reply {
         RecordReply::Claim(ClaimReply::Granted(grant)) => Some(&mut grant.bound),

@@ -9,7 +9,7 @@ use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
 use leasehold_core::{RequestError, ResourceName};
 use std::pin::pin;
@@ -109,7 +109,7 @@ pub(crate) struct Batcher<D: BatchDatabase> {
     pub(crate) scheduler: Scheduler,
     links: Links<D>,
     claims: Claims,
-    runtime: World,
+    runtime: Runtime,
 }
 
 impl<D: BatchDatabase> Batcher<D> {
@@ -117,7 +117,7 @@ impl<D: BatchDatabase> Batcher<D> {
     pub(crate) fn new(
         first: Arc<D>,
         others: Arc<D>,
-        runtime: &World,
+        runtime: &Runtime,
         claims: &Claims,
     ) -> Arc<Self> {
         let links = Links::new([Arc::clone(&first), Arc::clone(&others), others], runtime, claims);
@@ -260,7 +260,7 @@ impl<D: BatchDatabase> Batcher<D> {
             let Some(size) = self.scheduler.queue.locked().incomplete_size() else { return };
             idle_yields = if size > last_size { 0 } else { idle_yields + 1 };
             last_size = last_size.max(size);
-            World::yield_now().await;
+            Runtime::yield_now().await;
         }
     }
 

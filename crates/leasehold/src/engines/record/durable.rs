@@ -34,14 +34,14 @@ pub(super) async fn confirm<S: RecordStore>(
         // A waiting claim releases a grant without a lease, and starts again as a new claim. That
         // one is held back while the replicas lag, and reports the error.
         Err(error) if is_waiting && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
-        Err(error) => return request.refuse(error.on(S::NAME).maybe_done()),
+        Err(error) => return request.refuse(error.with_engine(S::NAME).with_unknown_outcome()),
     };
     reply
 }
 
 /// The error for a grant or a renewal that the confirming server does not have.
 pub(crate) fn lost_before_durable() -> Error {
-    Error::unavailable("the lock was lost before it was durable").maybe_done()
+    Error::unavailable("the lock was lost before it was durable").with_unknown_outcome()
 }
 
 /// Returns the rest of a claim's lease. `None` unless it holds the lock, with `token` if given.
@@ -49,7 +49,7 @@ fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<D
     let record = text::read(stored).ok()?;
     // An earlier hold of the claim may still be in its `lock_delay`.
     let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
-    let is_held = matches!(hold.standing, HoldState::Live | HoldState::Detached);
+    let is_held = matches!(hold.state(), HoldState::Live | HoldState::Detached);
     (is_held && token.is_none_or(|token| token == hold.token))
         .then(|| hold.lease_end.since(stored.now))
 }

@@ -3,7 +3,7 @@
 use super::Shared;
 use super::store::RecordStore;
 use crate::engine::changes::wait_for_change;
-use crate::engine::{Answer, Inspection};
+use crate::engine::{EngineFuture, Inspection};
 use leasehold_core::ResourceName;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub(super) fn watch_holders<S: RecordStore>(
     shared: Arc<Shared<S>>,
     name: ResourceName,
     previous: Inspection,
-) -> Answer<Inspection> {
+) -> EngineFuture<Inspection> {
     Box::pin(async move {
         let locks = &shared.locks;
         let subscribe_and_read = || async {
@@ -21,6 +21,6 @@ pub(super) fn watch_holders<S: RecordStore>(
             Ok((change, locks.inspect(name.clone(), &stored)?))
         };
         let changed = wait_for_change(&locks.runtime, &previous, subscribe_and_read).await;
-        changed.map_err(|error| error.on(S::NAME))
+        changed.map_err(|error| error.with_engine(S::NAME))
     })
 }

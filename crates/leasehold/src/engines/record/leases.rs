@@ -8,7 +8,7 @@
 use super::stamps::{self, Stamp};
 use super::store::{Stored, TIME_ZERO};
 use super::text::{self, ClientLines};
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::table::{HoldState, LeaseId, Record};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use rustc_hash::FxHashMap;
@@ -64,7 +64,7 @@ pub(crate) enum Retention {
 }
 
 /// The client's time in whole microseconds, offset so that it exceeds the age of any record.
-pub(crate) fn now(runtime: &World) -> Instant {
+pub(crate) fn now(runtime: &Runtime) -> Instant {
     TIME_ZERO + Duration::from_micros(runtime.now().as_nanos().div_ceil(1000))
 }
 
@@ -210,7 +210,7 @@ impl LeaseTracker {
         let mut record = Record::read(text, TIME_ZERO, 1).ok()?;
         let view = record.view(TIME_ZERO);
         let duration = view.holders.iter().map(|holder| holder.left).max()?;
-        if view.holders.iter().all(|holder| holder.standing == HoldState::Cooldown) {
+        if view.holders.iter().all(|holder| holder.state() == HoldState::Cooldown) {
             // A non-blocking acquire succeeds only once the record is gone. Waiters keep their
             // order only while it exists.
             return Some(if view.waiters.is_empty() {
@@ -272,8 +272,8 @@ mod tests {
     use super::*;
     use leasehold_core::table::{ClaimRequest, Outcome, RenewRequest, Tokens};
     use leasehold_core::{
-        ClaimId, ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, ReleaseMode, RenewReply,
-        ReqNo, Want,
+        ClaimId, ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, PermitRequest,
+        ReleaseMode, RenewReply, ReqNo,
     };
     use proptest::prelude::*;
 
@@ -370,7 +370,7 @@ mod tests {
 
         /// Claims, or renews what the client holds.
         fn request(&mut self, client: usize, delay: u64) {
-            let (claim, want, sent) = (self.claim(client), Want::ALL_OF_ONE, self.now);
+            let (claim, want, sent) = (self.claim(client), PermitRequest::MUTEX, self.now);
             let terms = LeaseTerms {
                 ttl: MS(TTL),
                 lock_delay: MS(0),

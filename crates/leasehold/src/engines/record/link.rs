@@ -3,7 +3,7 @@
 use super::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
-use crate::world::World;
+use crate::world::Runtime;
 use futures_util::future::{Either, select};
 use std::io;
 use std::pin::{Pin, pin};
@@ -72,7 +72,7 @@ impl<S: Send + Sync + 'static> Link<S> {
     /// Starts to connect. `claims` is notified after each reconnect.
     pub(crate) fn new(
         opener: Arc<impl Opener<Session = S>>,
-        runtime: &World,
+        runtime: &Runtime,
         claims: Claims,
     ) -> Link<S> {
         let (sender, state) = watch::channel(State::Opening);
@@ -144,14 +144,14 @@ pub(super) const MAX_CONNECTIONS: usize = 3;
 pub(super) struct Links<O: Opener> {
     openers: [Arc<O>; MAX_CONNECTIONS],
     links: [OnceLock<Link<O::Session>>; MAX_CONNECTIONS],
-    runtime: World,
+    runtime: Runtime,
     claims: Claims,
 }
 
 impl<O: Opener> Links<O> {
     pub(super) fn new(
         openers: [Arc<O>; MAX_CONNECTIONS],
-        runtime: &World,
+        runtime: &Runtime,
         claims: &Claims,
     ) -> Links<O> {
         let (runtime, claims) = (runtime.clone(), claims.clone());
@@ -179,7 +179,7 @@ fn closed_error() -> Error {
 
 struct Reconnector<O: Opener> {
     opener: Arc<O>,
-    runtime: World,
+    runtime: Runtime,
     claims: Claims,
     state: watch::Sender<State<O::Session>>,
     signals: Arc<Signals>,

@@ -10,7 +10,7 @@ use super::text::{self, ClientLines};
 use super::uncontended::UncontendedHold;
 use crate::engine::{Inspection, Operation, Reply, Request};
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::table::{ClaimRequest, Outcome, Record, RecordReply, RenewRequest, Tokens};
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, RenewReply, ResourceName,
@@ -29,7 +29,7 @@ const MAX_CONFLICTS: usize = 3;
 /// The locks of one client in one store.
 pub(super) struct Locks<S> {
     pub(super) store: S,
-    pub(super) runtime: World,
+    pub(super) runtime: Runtime,
     pub(super) claims: Claims,
     /// The line that describes this client in a record.
     pub(super) client_line: String,
@@ -144,7 +144,7 @@ impl<S: RecordStore> Locks<S> {
             Err(error) => Err(error),
         }
         // The record has the waiter's queue entry even if the next step fails.
-        .map_err(Error::maybe_done)
+        .map_err(Error::with_unknown_outcome)
     }
 
     /// True once for a waiter whose first appended request expires soon. That request determines its
@@ -273,7 +273,7 @@ fn or_errors(
     engine: &'static str,
 ) -> Vec<Reply> {
     result.unwrap_or_else(|error| {
-        let error = error.after_connect().on(engine);
+        let error = error.after_connect().with_engine(engine);
         requests.iter().map(|request| request.refuse(error.clone())).collect()
     })
 }

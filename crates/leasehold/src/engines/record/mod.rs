@@ -30,8 +30,8 @@ pub(super) mod text;
 mod uncontended;
 
 use crate::engine::{
-    Answer, Capabilities, ClaimInfo, Context, Engine, Inspection, Operation, Reach, Reply, Request,
-    cannot_arbitrate,
+    Capabilities, ClaimInfo, Context, Engine, EngineFuture, Inspection, Operation, Reach, Reply,
+    Request, cannot_arbitrate,
 };
 use crate::error::Error;
 use crate::world::Unpoisoned;
@@ -82,7 +82,7 @@ struct Queues {
 impl<S: RecordStore> RecordEngine<S> {
     /// Starts an engine on `store`, which must deliver its notifications to `claims`.
     pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
-        let client_line = text::client_line(context.client, &context.about);
+        let client_line = text::client_line(context.client, context.client_info());
         let locks = Locks {
             store,
             runtime: context.world.clone(),
@@ -98,16 +98,18 @@ impl<S: RecordStore> RecordEngine<S> {
     }
 
     /// Runs `op` on the driver's thread, where the connections live.
-    fn run<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> Answer<T>
+    fn run<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> EngineFuture<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let (runtime, future) = (self.shared.locks.runtime.clone(), op(Arc::clone(&self.shared)));
         let task = self.shared.locks.runtime.spawn_with_output(async move {
-            let result =
-                runtime.until(deadline, future).await.unwrap_or_else(|| Err(Error::unanswered()));
-            result.map_err(|error| error.after_connect().on(S::NAME))
+            let result = runtime
+                .timeout_at(deadline, future)
+                .await
+                .unwrap_or_else(|| Err(Error::unanswered()));
+            result.map_err(|error| error.after_connect().with_engine(S::NAME))
         });
         Box::pin(async { task.await.unwrap_or_else(|| Err(closed_error::<S>())) })
     }
@@ -158,18 +160,18 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         self.shared.poller.remove_waiter(claim);
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         self.run(deadline, |shared| async move {
             let stored = shared.locks.store.load(&resource).await?;
             shared.locks.inspect(resource, &stored)
         })
     }
 
-    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         follow::watch_holders(Arc::clone(&self.shared), resource, previous)
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.run(deadline, |shared| async move {
             let (mut inspections, mut after) = (Vec::new(), String::new());
             loop {
@@ -194,14 +196,14 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         resource: ResourceName,
         permits: u32,
         deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         self.run(
             deadline,
             move |shared| async move { shared.locks.resize(&resource, permits).await },
         )
     }
 
-    fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
         self.run(deadline, |shared| async move { sweep::discard(&shared.locks, &resource).await })
     }
 
@@ -217,14 +219,14 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         self.shared.locks.store.lock_warning(resource)
     }
 
-    fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
+    fn access(&self, request: AccessRequest, deadline: Instant) -> EngineFuture<AccessReply> {
         if !S::CAN_ARBITRATE_FALLBACK {
             return cannot_arbitrate(S::NAME);
         }
         // The deadline is enforced inside, where a timeout also checks the connection.
         self.run(Instant::FAR, move |shared| async move {
             let (runtime, locks) = (&shared.locks.runtime, &shared.locks);
-            let result = runtime.until(deadline, locks.access(request)).await;
+            let result = runtime.timeout_at(deadline, locks.access(request)).await;
             result.unwrap_or_else(|| {
                 // No other request may come along to detect a dead connection for a long time.
                 locks.store.on_timeout(&ResourceName::reserved("access"));
@@ -233,7 +235,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         })
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         self.shared.queues.locked().closing = true;
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
@@ -248,7 +250,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             // On the driver's thread, where the connections live.
             let closing = runtime.clone().spawn_with_output(async move {
                 runtime
-                    .until(runtime.now() + RESPONSE_TIMEOUT, shared.locks.store.clean_up())
+                    .timeout_at(runtime.now() + RESPONSE_TIMEOUT, shared.locks.store.clean_up())
                     .await;
                 shared.locks.store.close();
             });
@@ -295,16 +297,16 @@ impl<S: RecordStore> Shared<S> {
         let now = runtime.now();
         if now >= first.deadline {
             let expired = Error::unavailable("the request timed out before it was sent");
-            return vec![first.refuse(expired.on(S::NAME))];
+            return vec![first.refuse(expired.with_engine(S::NAME))];
         }
         let in_time = requests.iter().take(MAX_COALESCED).take_while(|next| now < next.deadline);
         let requests = &requests[..in_time.count()];
         let deadline = requests.iter().map(|request| request.deadline).max().unwrap_or(now);
-        match runtime.until(deadline, self.locks.execute(requests)).await {
+        match runtime.timeout_at(deadline, self.locks.execute(requests)).await {
             Some(replies) => replies,
             None => {
                 self.probe_connection(first.resource.clone());
-                let timed_out = Error::unanswered().on(S::NAME);
+                let timed_out = Error::unanswered().with_engine(S::NAME);
                 requests.iter().map(|request| request.refuse(timed_out.clone())).collect()
             }
         }
@@ -368,7 +370,7 @@ impl<S: RecordStore> Shared<S> {
             }
             if locks
                 .runtime
-                .until(locks.runtime.now() + RESPONSE_TIMEOUT, locks.store.load(&name))
+                .timeout_at(locks.runtime.now() + RESPONSE_TIMEOUT, locks.store.load(&name))
                 .await
                 .is_none()
             {
@@ -409,5 +411,5 @@ fn unreadable_lock(name: ResourceName, error: &Error) -> Inspection {
 }
 
 fn closed_error<S: RecordStore>() -> Error {
-    Error::unavailable("the connection was closed").on(S::NAME)
+    Error::unavailable("the connection was closed").with_engine(S::NAME)
 }

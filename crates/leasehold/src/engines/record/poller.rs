@@ -92,8 +92,10 @@ impl Poller {
             };
             if !due.is_empty() {
                 // Ignore errors: the waiters' own requests report them.
-                let changed =
-                    locks.runtime.until(now + S::POLLING.max, locks.store.load_changed(&due)).await;
+                let changed = locks
+                    .runtime
+                    .timeout_at(now + S::POLLING.max, locks.store.load_changed(&due))
+                    .await;
                 for (name, stored) in changed.and_then(Result::ok).unwrap_or_default() {
                     let claims = self.on_change(&name, &stored, S::POLLING);
                     claims
@@ -111,7 +113,7 @@ impl Poller {
         let earliest = locks.runtime.now() + MIN_POLL_INTERVAL;
         let due = async {
             locks.runtime.sleep_until(earliest).await;
-            locks.runtime.until(due.unwrap_or(earliest), self.waiter_added.notified()).await;
+            locks.runtime.timeout_at(due.unwrap_or(earliest), self.waiter_added.notified()).await;
         };
         if let Either::Left(_) = select(pin!(locks.store.wait_for_push()), pin!(due)).await {
             self.records.locked().values_mut().for_each(|entry| entry.due = Instant::from_nanos(0));

@@ -4,7 +4,7 @@ use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::url::CredentialSource;
 use crate::url::settings::{self, StoreUrl, decode};
-use crate::world::World;
+use crate::world::Runtime;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -73,7 +73,7 @@ impl Servers {
     /// The last server's error. An error that all servers would return is returned at once.
     pub(crate) async fn open_first<T, F>(
         &self,
-        runtime: &World,
+        runtime: &Runtime,
         open: impl Fn(usize) -> F,
     ) -> Result<T, Error>
     where

@@ -50,8 +50,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// See [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
     const KEEPS_FREE_LOCKS: bool = false;
 
-    /// See [`Capabilities::longest_beat`](crate::engine::Capabilities::longest_beat).
-    const MAX_HEARTBEAT_INTERVAL: Duration = HoldPolicy::LONGEST_BEAT;
+    /// See [`crate::engine::Capabilities::max_heartbeat_interval`].
+    const MAX_HEARTBEAT_INTERVAL: Duration = HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL;
 
     /// How often waiters poll for their grants, if the store does not notify them.
     const POLLING: Polling = Polling {

@@ -68,7 +68,7 @@ impl StoreClock {
         if last_attempt.is_some_and(|started| now.since(started) < MAX_READING_AGE) {
             return;
         }
-        let outcome = http.world().until(now + MAX_READING_AGE, probe).await;
+        let outcome = http.world().timeout_at(now + MAX_READING_AGE, probe).await;
         // Set only now, so that a cancelled attempt does not keep other callers from reading.
         *last_attempt = Some(now);
         let stamp = match outcome {

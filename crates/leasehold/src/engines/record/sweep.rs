@@ -48,7 +48,8 @@ impl Sweeper {
             next.after.clone()
         };
         let after = after.unwrap_or_else(|| random_prefix(name, locks.runtime.random()).to_owned());
-        let Some(result) = locks.runtime.until(now + SWEEP_TIMEOUT, sweep(locks, &after)).await
+        let Some(result) =
+            locks.runtime.timeout_at(now + SWEEP_TIMEOUT, sweep(locks, &after)).await
         else {
             return;
         };

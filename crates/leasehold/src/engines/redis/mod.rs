@@ -13,7 +13,7 @@ pub use transport::config::RedisOptions;
 pub use transport::socket::Stream;
 
 use crate::engine::{
-    Answer, Capabilities, Context, Engine, Inspection, Reach, Reply, Request, Usage,
+    Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request, Usage,
 };
 use crate::error::Error;
 use crate::url::{Scheme, Url, clean_url};
@@ -82,7 +82,7 @@ impl RedisEngine {
         options: RedisOptions,
         context: Context,
     ) -> Result<Arc<RedisEngine>, Error> {
-        let with_name = |error: Error| error.on(NAME);
+        let with_name = |error: Error| error.with_engine(NAME);
         let url = &clean_url(url).map_err(with_name)?;
         let (inbox, permits_context) = (NodeEventInbox::default(), context.clone());
         let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
@@ -149,40 +149,45 @@ impl Engine for RedisEngine {
         }
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         let (locks, name) = (Arc::clone(&self.locks), resource.clone());
         Box::pin(async move {
             lock::inspect::inspect_lock(&locks, resource, deadline)
                 .await
-                .map_err(|error| error.on(NAME).about(&name))
+                .map_err(|error| error.with_engine(NAME).with_resource(&name))
         })
     }
 
-    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
             let changed = lock::tracking::watch(&locks, &resource, &previous).await;
-            changed.map_err(|error| error.on(NAME).about(&resource))
+            changed.map_err(|error| error.with_engine(NAME).with_resource(&resource))
         })
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         let list = self.list_with_usage(deadline);
         Box::pin(async move { Ok(list.await?.0) })
     }
 
-    fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
+    fn list_with_usage(&self, deadline: Instant) -> EngineFuture<(Vec<Inspection>, Option<Usage>)> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
             let result = lock::inspect::list_locks(&locks, deadline).await;
-            result.map(|(locks, usage)| (locks, Some(usage))).map_err(|error| error.on(NAME))
+            result
+                .map(|(locks, usage)| (locks, Some(usage)))
+                .map_err(|error| error.with_engine(NAME))
         })
     }
 
-    fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
+    fn generation(&self, deadline: Instant) -> EngineFuture<Option<String>> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
-            lock::generation::read(&locks, deadline).await.map(Some).map_err(|error| error.on(NAME))
+            lock::generation::read(&locks, deadline)
+                .await
+                .map(Some)
+                .map_err(|error| error.with_engine(NAME))
         })
     }
 
@@ -191,7 +196,7 @@ impl Engine for RedisEngine {
         resource: ResourceName,
         permits: u32,
         deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         self.permits().resize(resource, permits, deadline)
     }
 
@@ -199,7 +204,7 @@ impl Engine for RedisEngine {
         RedisEngine::warnings(self)
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         let locks = Arc::clone(&self.locks);
         self.locks.closing.store(true, Ordering::Release);
         let permits = self.permits().close();
@@ -207,7 +212,7 @@ impl Engine for RedisEngine {
             permits.await?;
             let result = lock::registry::deregister(&locks).await;
             locks.close();
-            result.map_err(|error| error.on(NAME))
+            result.map_err(|error| error.with_engine(NAME))
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::world::World;
+use crate::world::Runtime;
 use crate::world::disk::FileSystem;
 use crate::world::system::{files, user_paths};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -57,7 +57,7 @@ impl Files {
     }
 
     /// Waits until no other process is opening this database.
-    pub(super) fn lock_for_opening(&self, world: &World) -> Result<OpenLock, Error> {
+    pub(super) fn lock_for_opening(&self, world: &Runtime) -> Result<OpenLock, Error> {
         let path = self.wake_dir.join("open.lock");
         let file = match files::create_file(&path) {
             Err(error) if error.kind() == IoKind::AlreadyExists => {
@@ -71,7 +71,7 @@ impl Files {
             match file.try_lock() {
                 Ok(()) => return Ok(OpenLock { _file: file }),
                 Err(TryLockError::WouldBlock) if world.now() < deadline => {
-                    World::pause(Duration::from_millis(1));
+                    Runtime::pause(Duration::from_millis(1));
                 }
                 Err(error) => {
                     return Err(Error::unavailable("another process is opening the lock database")

@@ -18,9 +18,11 @@ mod worker;
 
 pub use config::default_path;
 
-use crate::engine::{Answer, Capabilities, Context, Engine, Inspection, Reach, Reply, Request};
+use crate::engine::{
+    Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request,
+};
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use config::Config;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::fmt;
@@ -50,7 +52,7 @@ impl SqliteEngine {
     /// it, and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the database is busy or
     /// cannot be opened at present.
     pub fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-        SqliteEngine::start(url, context).map_err(|error| error.on(NAME))
+        SqliteEngine::start(url, context).map_err(|error| error.with_engine(NAME))
     }
 
     fn start(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
@@ -63,7 +65,7 @@ impl SqliteEngine {
         let store = Store::open(Config::parse(url)?, &context)?;
         let (jobs, receiver) = channel();
         let worker = Worker::new(store, context, receiver)?;
-        World::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {
+        Runtime::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {
             Error::unavailable("cannot start a thread for the lock database").caused_by(error)
         })?;
         Ok(Arc::new(SqliteEngine { jobs }))
@@ -73,13 +75,13 @@ impl SqliteEngine {
     fn submit<T: Send + 'static>(
         &self,
         job: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Job,
-    ) -> Answer<T> {
+    ) -> EngineFuture<T> {
         let (reply, receiver) = oneshot::channel();
         if self.jobs.send(job(reply)).is_err() {
             return Box::pin(async { Err(worker::closed_error()) });
         }
         Box::pin(async {
-            receiver.await.unwrap_or_else(|_| Err(worker::closed_error().maybe_done()))
+            receiver.await.unwrap_or_else(|_| Err(worker::closed_error().with_unknown_outcome()))
         })
     }
 }
@@ -107,11 +109,11 @@ impl Engine for SqliteEngine {
         let _ = self.jobs.send(Job::Forget(claim));
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         self.submit(|reply| Job::Inspect(resource, deadline, reply))
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.submit(|reply| Job::List(deadline, reply))
     }
 
@@ -120,7 +122,7 @@ impl Engine for SqliteEngine {
         resource: ResourceName,
         permits: u32,
         deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         self.submit(|reply| Job::Resize((resource, permits), deadline, reply))
     }
 
@@ -128,7 +130,7 @@ impl Engine for SqliteEngine {
         Some(include_str!("sql/holds.sql").into())
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         let closing = self.submit(Job::Close);
         // Closing twice is not an error.
         Box::pin(async { closing.await.or(Ok(())) })

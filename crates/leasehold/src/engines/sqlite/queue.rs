@@ -7,7 +7,7 @@
 use super::worker::{Job, timeout_error};
 use crate::engine::{EventSender, Operation, Request};
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::{ClaimId, Instant};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ const HEARTBEAT_BATCH_SIZE: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct JobQueue {
-    world: World,
+    world: Runtime,
     events: EventSender,
     jobs: Receiver<Job>,
     admitted: VecDeque<Job>,
@@ -32,7 +32,7 @@ pub(super) struct JobQueue {
 }
 
 impl JobQueue {
-    pub(super) fn new(world: World, events: EventSender, jobs: Receiver<Job>) -> JobQueue {
+    pub(super) fn new(world: Runtime, events: EventSender, jobs: Receiver<Job>) -> JobQueue {
         let (admitted, heartbeats, heartbeat_order) = Default::default();
         JobQueue { world, events, jobs, admitted, heartbeats, heartbeat_order }
     }
@@ -110,7 +110,7 @@ impl JobQueue {
         }
         let max_jitter = if *tries < 8 { 450 } else { 100 };
         *tries += 1;
-        World::pause(Duration::from_micros(50 + self.world.random() % max_jitter));
+        Runtime::pause(Duration::from_micros(50 + self.world.random() % max_jitter));
         Ok(())
     }
 
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn release_overtakes_only_heartbeats_of_other_claims() {
         let (sender, jobs) = std::sync::mpsc::channel();
-        let world = World::with_thread("queue").unwrap();
+        let world = Runtime::with_thread("queue").unwrap();
         let mut queue = JobQueue::new(world, EventSender::new(drop), jobs);
         let second = Duration::from_secs(1);
         let terms = LeaseTerms {

@@ -6,10 +6,10 @@ use super::rows::{LocalClient, Rows};
 use super::store::{OpenError, is_busy, is_new, now, sql_error, unknown_boot_error};
 use super::view;
 use super::worker::{NAME, closed_error};
-use crate::engine::{Answer, Capabilities, Engine, Inspection, Reach, Reply, Request};
+use crate::engine::{Capabilities, Engine, EngineFuture, Inspection, Reach, Reply, Request};
 use crate::error::Error;
 use crate::world::system::files;
-use crate::world::{self, World};
+use crate::world::{self, Runtime};
 use leasehold_core::{Instant, ResourceName};
 use rusqlite::{Connection, OpenFlags, Result as SqlResult};
 use std::fs;
@@ -25,13 +25,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(super) struct ReadOnlyEngine {
     path: PathBuf,
-    world: World,
+    world: Runtime,
     boot: String,
 }
 
 impl ReadOnlyEngine {
     /// Checks that the path is a lock database that this user can read, or could become one.
-    pub(super) fn open(config: Config, world: &World) -> Result<ReadOnlyEngine, Error> {
+    pub(super) fn open(config: Config, world: &Runtime) -> Result<ReadOnlyEngine, Error> {
         if let Some(parent) = config.path.parent().filter(|parent| !parent.exists())
             && !config.creates_dir
         {
@@ -49,12 +49,12 @@ impl ReadOnlyEngine {
         deadline: Instant,
         empty: T,
         query: impl Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T> + Send + 'static,
-    ) -> Answer<T> {
+    ) -> EngineFuture<T> {
         let (reader, (reply, receiver)) = (self.clone(), oneshot::channel());
         // If no thread can be started, the sender is dropped, which fails the future.
-        let _ = World::thread("leasehold-sqlite", move || {
+        let _ = Runtime::thread("leasehold-sqlite", move || {
             let result = reader.read(deadline, &query).map(|result| result.unwrap_or(empty));
-            let _ = reply.send(result.map_err(|error| error.on(NAME)));
+            let _ = reply.send(result.map_err(|error| error.with_engine(NAME)));
         });
         Box::pin(async { receiver.await.unwrap_or_else(|_| Err(closed_error())) })
     }
@@ -75,7 +75,7 @@ impl ReadOnlyEngine {
             let result = self.try_read(&path, before.is_some(), query);
             let is_busy = matches!(&result, Err(OpenError::Sql(error)) if is_busy(error));
             if (is_busy || before != mtime_if_unused()) && self.world.now() < deadline {
-                World::pause(Duration::from_millis(1));
+                Runtime::pause(Duration::from_millis(1));
                 continue;
             }
             return result.map_err(|failure| match failure {
@@ -122,18 +122,18 @@ impl Engine for ReadOnlyEngine {
         Some(request.refuse(Error::config("this client is read-only")))
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         let free = Inspection::free(resource.clone());
         self.spawn_query(deadline, free, move |rows, local| {
             view::inspect(rows, local, resource.clone())
         })
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.spawn_query(deadline, Vec::new(), view::list)
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         Box::pin(async { Ok(()) })
     }
 }

@@ -9,8 +9,10 @@ use super::rows::{
 use super::window::QueueWindow;
 use crate::engine::labels::Labels;
 use crate::engine::{Operation, Reply, Request};
-use leasehold_core::table::{HoldEntry, HoldState, Outcome, Place, Record, RecordRequest, Tokens};
-use leasehold_core::{ClaimId, Grant, Instant, ResourceName, Want};
+use leasehold_core::table::{
+    HoldEntry, HoldState, Outcome, QueueEntry, Record, RecordRequest, Tokens,
+};
+use leasehold_core::{ClaimId, Grant, Instant, PermitRequest, ResourceName};
 use rusqlite::Result;
 use std::time::Duration;
 
@@ -153,11 +155,12 @@ impl Transaction<'_> {
         }
         for new in &record.holds[next..] {
             let waiter_row = lock.waiters.rows.iter().find(|row| row.claim == new.claim);
-            let requested = waiter_row.and_then(|row| Want::new(row.permits, row.capacity));
+            let requested =
+                waiter_row.and_then(|row| PermitRequest::new(row.permits, row.capacity));
             let requested = requested.unwrap_or_else(|| requested_permits(new.claim, requests));
             // A mutex is stored as one permit of one, whatever the capacity: a version that knows
             // only mutexes would otherwise renew one permit of several.
-            let is_mutex = requested == Want::ALL_OF_ONE;
+            let is_mutex = requested == PermitRequest::MUTEX;
             let (permits, capacity) =
                 if is_mutex { (1, 1) } else { (new.permits, record.capacity) };
             let row = HolderRow {
@@ -167,7 +170,7 @@ impl Transaction<'_> {
                 claim: new.claim,
                 permits,
                 capacity,
-                state: new.standing,
+                state: new.state(),
                 since: self.local.now,
                 expires_at: instant_nanos(new.lease_end),
                 ttl: instant_nanos(new.lease_end) - self.local.now,
@@ -188,7 +191,7 @@ impl Transaction<'_> {
     }
 
     fn updated_holder(&self, row: &HolderRow, new: &HoldEntry, capacity: u32) -> HolderRow {
-        let (permits, token, state) = (new.permits, new.token, new.standing);
+        let (permits, token, state) = (new.permits, new.token, new.state());
         let mut row = HolderRow { permits, capacity, token, state, ..row.clone() };
         // A lease from another boot keeps the times of that boot's clock.
         if row.origin.is_from(self.local) {
@@ -206,7 +209,7 @@ impl Transaction<'_> {
     ) -> Result<()> {
         let (mut next, hides_note) = (0, record.hides_note());
         for (row, old) in lock.waiters.rows.iter().zip(&lock.record.places) {
-            let is_same = |new: &&Place| (new.claim, new.since) == (old.claim, old.since);
+            let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
             let Some(new) = record.places.get(next).filter(is_same) else {
                 self.rows.delete_waiter(row)?;
                 continue;
@@ -236,8 +239,8 @@ impl Transaction<'_> {
     fn waiter_row(
         &self,
         lock: &LockRows<'_>,
-        new: &Place,
-        (arrival, want): (i64, Want),
+        new: &QueueEntry,
+        (arrival, want): (i64, PermitRequest),
     ) -> WaiterRow {
         WaiterRow {
             resource: lock.resource.into(),
@@ -275,16 +278,16 @@ fn execute_request(
     let is_first = matches!(operation, Operation::Claim(options) if options.first);
     let capacity_in_use = record.other_capacity(want).filter(|_| is_first);
     let mut pushes = to_pushes(&outcome);
-    pushes.extend(record.to_ask_again(operation).map(Push::AskAgain));
+    pushes.extend(record.waiter_to_notify(operation).map(Push::AskAgain));
     Executed { reply: outcome.reply.into(), capacity_in_use, pushes }
 }
 
 /// Returns the permits that a claim requests in `requests`, or all permits if it has no request.
-fn requested_permits(claim: ClaimId, requests: &[Request]) -> Want {
+fn requested_permits(claim: ClaimId, requests: &[Request]) -> PermitRequest {
     let is_claim = |request: &&Request| {
         request.claim == claim && matches!(request.operation, Operation::Claim(_))
     };
-    requests.iter().find(is_claim).map_or(Want::AS_HELD, |request| request.want)
+    requests.iter().find(is_claim).map_or(PermitRequest::AS_HELD, |request| request.want)
 }
 
 fn to_pushes<R>(outcome: &Outcome<R>) -> Vec<Push> {
@@ -313,7 +316,7 @@ fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
     }
 }
 
-fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Place {
+fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> QueueEntry {
     let (end, margin) = match row.remaining(local) {
         Remaining::Local(_) => (to_instant(row.expires_at), to_duration(row.margin)),
         // It may have expired, so it is never granted.
@@ -321,8 +324,8 @@ fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Pla
             (to_instant(local.now) + to_duration(remaining), Duration::MAX)
         }
     };
-    let requested = Want::new(row.permits, row.capacity);
-    Place {
+    let requested = PermitRequest::new(row.permits, row.capacity);
+    QueueEntry {
         claim: row.claim,
         permits: requested.map_or(capacity, |requested| requested.permits_of(capacity)),
         asked: requested.filter(|requested| capacity == 1 || requested.is_other_kind(capacity)),

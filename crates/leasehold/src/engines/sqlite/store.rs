@@ -9,7 +9,7 @@ use crate::engine::Context;
 use crate::engine::labels::Labels;
 use crate::error::{Error, ErrorKind};
 use crate::world::system::files;
-use crate::world::{self, World};
+use crate::world::{self, Runtime};
 use leasehold_core::Token;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Result as SqlResult};
@@ -36,7 +36,7 @@ pub(super) type BackOff<'p> = &'p mut dyn FnMut() -> Result<(), Error>;
 #[derive(Debug)]
 pub(super) struct Store {
     config: Config,
-    world: World,
+    world: Runtime,
     boot: String,
     client_info: String,
     labels: Labels,
@@ -78,8 +78,8 @@ impl Store {
     /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
         let boot = world::boot_id().map_err(unknown_boot_error)?;
-        let client_info =
-            serde_json::to_string(&context.about).expect("strings and a number are always JSON");
+        let client_info = serde_json::to_string(context.client_info())
+            .expect("strings and a number are always JSON");
         let mut store = Store {
             config,
             world: context.world.clone(),
@@ -178,7 +178,7 @@ impl Store {
 }
 
 impl OpenDatabase {
-    fn new(config: &Config, world: &World) -> Result<OpenDatabase, Error> {
+    fn new(config: &Config, world: &Runtime) -> Result<OpenDatabase, Error> {
         let files = Files::prepare(config)?;
         let lock = files.lock_for_opening(world)?;
         files.create_if_missing(&lock)?;
@@ -192,7 +192,7 @@ impl OpenDatabase {
                     return Ok(OpenDatabase { db, files, file_ids });
                 }
                 Err(OpenError::Sql(error)) if is_busy(&error) && world.now() < deadline => {
-                    World::pause(Duration::from_millis(1))
+                    Runtime::pause(Duration::from_millis(1))
                 }
                 Err(OpenError::Sql(error)) => return Err(sql_error(error, &files.db)),
                 Err(OpenError::Other(error)) => return Err(error),
@@ -229,7 +229,7 @@ impl OpenDatabase {
         self.roll_back();
         match self.classify(error) {
             AttemptError::Failed(error) if !is_active => {
-                Err(AttemptError::Failed(error.maybe_done()))
+                Err(AttemptError::Failed(error.with_unknown_outcome()))
             }
             error => Err(error),
         }
@@ -271,7 +271,7 @@ impl From<rusqlite::Error> for OpenError {
 
 fn connect(path: &Path) -> Result<Connection, OpenError> {
     // SQLite does not report that the process has reached its limit of open files.
-    World::check_files().map_err(|error| OpenError::Other(io_error(error, path)))?;
+    Runtime::check_files().map_err(|error| OpenError::Other(io_error(error, path)))?;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let db = Connection::open_with_flags(path, flags)?;
     // SQLite's busy handler backs off up to 100 ms and starves clients that have waited long.
@@ -330,7 +330,7 @@ fn create_tables(db: &Connection) -> SqlResult<()> {
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
-pub(super) fn now(world: &World) -> Nanos {
+pub(super) fn now(world: &Runtime) -> Nanos {
     instant_nanos(world.now())
 }
 

@@ -4,7 +4,7 @@ use super::file::io_error;
 use super::record::Push;
 use crate::engine::{Event, EventSender};
 use crate::error::Error;
-use crate::world::World;
+use crate::world::Runtime;
 use crate::world::system::datagrams::{SocketDir, SocketName};
 use futures_util::future::select;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ReqNo, Token};
@@ -49,7 +49,7 @@ impl WakeDir {
     pub(super) fn listen(
         &self,
         client: u64,
-        world: &World,
+        world: &Runtime,
         events: EventSender,
     ) -> Result<WakeSocket, Error> {
         let path = self.path.join(file_name(client));

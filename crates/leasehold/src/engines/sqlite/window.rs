@@ -4,7 +4,7 @@
 //! front still waits after the transaction, the rows behind it had no influence on the result.
 
 use super::rows::{Rows, WaiterRow};
-use leasehold_core::table::{Place, Record};
+use leasehold_core::table::{QueueEntry, Record};
 use leasehold_core::{ClaimId, Instant};
 use rusqlite::Result;
 
@@ -51,7 +51,7 @@ impl QueueWindow {
         requesters: &[ClaimId],
     ) -> bool {
         let Some(front_len) = self.front_len else { return true };
-        let is_eligible = |entry: &&Place| {
+        let is_eligible = |entry: &&QueueEntry| {
             entry.end.since(now) >= entry.margin && !requesters.contains(&entry.claim)
         };
         // The release of the n-th cooldown notifies the n-th waiter, which must be known too.

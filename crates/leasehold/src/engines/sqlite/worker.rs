@@ -7,7 +7,7 @@ use super::view;
 use super::wake::{WakeDir, WakeSocket};
 use crate::engine::{Context, Event, EventSender, Inspection, Operation, Reply, Request};
 use crate::error::{Error, ErrorKind};
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::mpsc::Receiver;
@@ -46,7 +46,7 @@ impl Job {
     /// Returns the reply to a request that was not executed.
     pub(super) fn rejection(&self, error: Error) -> Option<Reply> {
         match self {
-            Job::Request(request) => Some(request.refuse(error.on(NAME))),
+            Job::Request(request) => Some(request.refuse(error.with_engine(NAME))),
             _ => None,
         }
     }
@@ -55,7 +55,7 @@ impl Job {
     pub(super) fn reject(self, error: Error, events: &EventSender) {
         match self {
             Job::Request(request) => {
-                events.send(request.reply_event(request.refuse(error.on(NAME))))
+                events.send(request.reply_event(request.refuse(error.with_engine(NAME))))
             }
             Job::Resize(_, _, reply) => respond(reply, Err(error)),
             Job::Inspect(_, _, reply) => respond(reply, Err(error)),
@@ -68,7 +68,7 @@ impl Job {
 
 /// Replies to the caller, unless it has dropped the future.
 fn respond<T>(reply: ReplyTo<T>, result: Result<T, Error>) {
-    reply.send(result.map_err(|error| error.on(NAME))).ok();
+    reply.send(result.map_err(|error| error.with_engine(NAME))).ok();
 }
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub(super) struct Worker {
 /// Delivers replies and wake-ups to this client and to others.
 #[derive(Debug)]
 struct Notifier {
-    world: World,
+    world: Runtime,
     client: u64,
     events: EventSender,
     /// This client's open claims.
@@ -189,7 +189,7 @@ impl Worker {
                     locks.into_iter().flatten().partition(has_time);
                 queue.requeue(retried.into_iter().map(Job::Request).collect());
                 for request in failed {
-                    let reply = request.refuse(error.clone().on(NAME));
+                    let reply = request.refuse(error.clone().with_engine(NAME));
                     notifier.send_reply(store, request, reply);
                 }
             }
@@ -246,9 +246,9 @@ impl Notifier {
 }
 
 pub(super) fn closed_error() -> Error {
-    Error::unavailable("the connection was closed").on(NAME)
+    Error::unavailable("the connection was closed").with_engine(NAME)
 }
 
 pub(super) fn timeout_error() -> Error {
-    Error::unavailable("timed out waiting for the lock database").on(NAME)
+    Error::unavailable("timed out waiting for the lock database").with_engine(NAME)
 }

@@ -21,7 +21,7 @@ use crate::engines::record::store::{Change, Claims, Notification, RecordStore, S
 use crate::error::Error;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
@@ -56,10 +56,10 @@ pub(crate) async fn connect_as(
 ) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
     let opener = parse_url(url, credentials, &context, claims.clone())
-        .map_err(|error| error.on(Zookeeper::NAME))?;
+        .map_err(|error| error.with_engine(Zookeeper::NAME))?;
     let root = opener.root.clone();
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
-    link.session().await.map_err(|error| error.on(Zookeeper::NAME))?;
+    link.session().await.map_err(|error| error.with_engine(Zookeeper::NAME))?;
     let store = Zookeeper {
         link,
         root,
@@ -104,7 +104,7 @@ struct Zookeeper {
     link: Link<Connection>,
     /// The path of the node `leasehold`.
     root: String,
-    world: World,
+    world: Runtime,
     leases: LeaseTracker,
     versions: Mutex<HashMap<ResourceName, CachedVersion>>,
     /// All lock names, as of the start of the last listing.

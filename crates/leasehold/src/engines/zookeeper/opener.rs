@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use futures_util::future::select;
 use leasehold_core::Instant;
 use std::io;
@@ -48,12 +48,12 @@ impl LeaderClock {
         *self.0.locked()
     }
 
-    pub(super) fn set(&self, stat: &Stat, world: &World) {
+    pub(super) fn set(&self, stat: &Stat, world: &Runtime) {
         *self.0.locked() = (*stat, world.now());
     }
 
     /// Returns a lower bound on the time since a node was written.
-    pub(super) fn age(&self, node: &Stat, world: &World) -> Duration {
+    pub(super) fn age(&self, node: &Stat, world: &Runtime) -> Duration {
         let (last, received_at) = self.read();
         let elapsed = world.now().since(received_at);
         // A fast local clock must not expire a lease early. The server rounds its clock down to
@@ -67,7 +67,7 @@ impl LeaderClock {
 
 impl Connection {
     /// Fetches the leader's time if the last reading is too old.
-    pub(super) async fn refresh_clock(&self, world: &World) -> Result<(), Error> {
+    pub(super) async fn refresh_clock(&self, world: &Runtime) -> Result<(), Error> {
         if world.now().since(self.clock.read().1) > MAX_CLOCK_AGE {
             let stat = match &self.inbox {
                 Some(inbox) => self.session.write(inbox, "", -1).await.map_err(to_error)?,
@@ -81,7 +81,7 @@ impl Connection {
 
 /// Only a write reveals the leader's clock, so a read-only client uses the host's. This affects
 /// what it displays, but no lease.
-fn local_time(world: &World) -> Stat {
+fn local_time(world: &Runtime) -> Stat {
     Stat { mzxid: i64::MAX, mtime: (world.wall_micros() / 1000).cast_signed(), version: 0 }
 }
 
@@ -100,7 +100,7 @@ pub(super) struct ZookeeperOpener {
     /// The newest transaction that this client has seen. A server that lacks it is not used.
     last_zxid: Arc<AtomicI64>,
     claims: Claims,
-    world: World,
+    world: Runtime,
     attempts: AtomicUsize,
     /// Each `USER:PASSWORD` that this client has had, oldest first.
     logins: Mutex<Vec<String>>,

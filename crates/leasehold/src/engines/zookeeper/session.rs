@@ -3,7 +3,7 @@
 use super::messages::{Message, Reader, Stat, code, opcode};
 use crate::engine::changes::{NextChange, Subscribers};
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use futures_util::future::select;
 use std::collections::VecDeque;
 use std::io;
@@ -52,7 +52,7 @@ struct SessionIo {
     last_zxid: Arc<AtomicI64>,
     changed: Arc<Notify>,
     subscribers: Arc<Subscribers>,
-    world: World,
+    world: Runtime,
 }
 
 impl Drop for SessionIo {
@@ -70,7 +70,7 @@ impl Session {
         mut stream: S,
         last_zxid: Arc<AtomicI64>,
         changed: Arc<Notify>,
-        world: World,
+        world: Runtime,
     ) -> io::Result<(Session, impl Future<Output = ()> + Send)>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -219,19 +219,20 @@ impl SessionIo {
     ) {
         let mut xid = 0;
         loop {
-            let written = match self.world.until(self.world.now() + interval, requests.recv()).await
-            {
-                Some(Some((op, message, reply))) => {
-                    self.pending.locked().push_back(reply);
-                    xid = (xid + 1) & i32::MAX;
-                    write_message(output, &Message::default().int(xid).int(op).append(&message))
-                        .await
-                }
-                Some(None) => return,
-                None => {
-                    write_message(output, &Message::default().int(PING_XID).int(opcode::PING)).await
-                }
-            };
+            let written =
+                match self.world.timeout_at(self.world.now() + interval, requests.recv()).await {
+                    Some(Some((op, message, reply))) => {
+                        self.pending.locked().push_back(reply);
+                        xid = (xid + 1) & i32::MAX;
+                        write_message(output, &Message::default().int(xid).int(op).append(&message))
+                            .await
+                    }
+                    Some(None) => return,
+                    None => {
+                        write_message(output, &Message::default().int(PING_XID).int(opcode::PING))
+                            .await
+                    }
+                };
             if written.is_err() {
                 return;
             }
@@ -241,7 +242,7 @@ impl SessionIo {
     /// Dispatches incoming messages until none arrives within `timeout`.
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin), timeout: Duration) {
         while let Some(Ok(message)) =
-            self.world.until(self.world.now() + timeout, read_message(input)).await
+            self.world.timeout_at(self.world.now() + timeout, read_message(input)).await
         {
             let mut reader = Reader(&message);
             let (xid, zxid, error) = (reader.int(), reader.long(), reader.int());
@@ -295,7 +296,7 @@ pub(super) async fn read_message(input: &mut (impl AsyncRead + Unpin)) -> io::Re
 pub(super) fn to_error(failure: ZooKeeperError) -> Error {
     match failure {
         ZooKeeperError::ConnectionLost => {
-            Error::unavailable("the connection was lost").maybe_done()
+            Error::unavailable("the connection was lost").with_unknown_outcome()
         }
         ZooKeeperError::Rejected(code::NO_AUTH) => Error::permission(
             "the user lacks the permissions cdrw on the node leasehold, or its password is wrong",
@@ -313,7 +314,7 @@ pub(super) fn to_error(failure: ZooKeeperError) -> Error {
             Error::unavailable("another client changed the node leasehold")
         }
         ZooKeeperError::Rejected(code) => {
-            Error::unavailable(format!("the server returned error {code}")).maybe_done()
+            Error::unavailable(format!("the server returned error {code}")).with_unknown_outcome()
         }
     }
 }

@@ -89,7 +89,7 @@ impl Election {
         let leading = pin!(self.lead(work));
         match select(resigned, leading).await {
             Either::Left(_) => {
-                Err(Error::lost("this candidate resigned").about(self.lock.resource()))
+                Err(Error::lost("this candidate resigned").with_resource(self.lock.resource()))
             }
             Either::Right((output, _)) => output,
         }
@@ -131,7 +131,7 @@ impl Election {
     /// let mut leaders = client.election("scheduler")?.changes();
     /// loop {
     ///     match leaders.next().await? {
-    ///         Some(leader) => println!("{:?} leads now", leader.about),
+    ///         Some(leader) => println!("{:?} leads now", leader.client_info()),
     ///         None => println!("there is no leader at present"),
     ///     }
     ///     # break;
@@ -177,7 +177,7 @@ fn leader_changed(before: Option<&ClaimInfo>, after: Option<&ClaimInfo>) -> bool
         return before.is_some() != after.is_some();
     };
     before.claim != after.claim
-        || (after.about.is_some() && before.about.is_none())
+        || (after.client_info().is_some() && before.client_info().is_none())
         || (after.token.is_some() && before.token.is_none())
 }
 

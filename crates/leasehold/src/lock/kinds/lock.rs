@@ -4,7 +4,7 @@ use crate::driver::{LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::lock::session::{ClientSession, Owner};
-use leasehold_core::{Durability, HoldPolicy, Renewal, ResourceName, Want};
+use leasehold_core::{Durability, HoldPolicy, PermitRequest, Renewal, ResourceName};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ impl Lock {
     pub(crate) fn new(
         session: &Arc<ClientSession>,
         name: &str,
-        permits: Want,
+        permits: PermitRequest,
     ) -> Result<Lock, Error> {
         Lock::from_resource(session, ResourceName::new(name)?, permits)
     }
@@ -71,12 +71,14 @@ impl Lock {
     pub(crate) fn from_resource(
         session: &Arc<ClientSession>,
         resource: ResourceName,
-        permits: Want,
+        permits: PermitRequest,
     ) -> Result<Lock, Error> {
         let capabilities = session.driver().engine().capabilities();
-        if permits != Want::ALL_OF_ONE && !capabilities.permits {
+        if permits != PermitRequest::MUTEX && !capabilities.permits {
             let message = "this store grants a lock to one holder at a time: it supports only mutexes and elections";
-            return Err(Error::unsupported(message).on(capabilities.name).about(&resource));
+            return Err(Error::unsupported(message)
+                .with_engine(capabilities.name)
+                .with_resource(&resource));
         }
         let spec = PreparedLock::new(session.default_spec(resource, permits));
         let session = Arc::clone(session);
@@ -95,7 +97,7 @@ impl Lock {
         &self.spec
     }
 
-    pub(super) fn permit_request(&self) -> Want {
+    pub(super) fn permit_request(&self) -> PermitRequest {
         self.spec.permits
     }
 
@@ -119,7 +121,7 @@ impl Lock {
     /// # }
     /// ```
     pub fn permits(self, permits: u32) -> Lock {
-        match Want::new(permits, self.spec.permits.capacity()) {
+        match PermitRequest::new(permits, self.spec.permits.capacity()) {
             Some(request) => {
                 Lock { invalid_permits: None, ..self.modify(|spec| spec.permits = request) }
             }
@@ -170,14 +172,14 @@ impl Lock {
         self.modify(|spec| spec.policy.durability = durability)
     }
 
-    /// Sets the whole hold policy. If [`longest_beat`](HoldPolicy::longest_beat) has its default
+    /// Sets the whole hold policy. If [`HoldPolicy::max_heartbeat_interval`] has its default
     /// value, the store's default is used instead.
     pub fn policy(self, policy: HoldPolicy) -> Lock {
         self.modify(|spec| {
-            let store_default = spec.policy.longest_beat;
+            let store_default = spec.policy.max_heartbeat_interval();
             spec.policy = policy;
-            if policy.longest_beat == HoldPolicy::LONGEST_BEAT {
-                spec.policy.longest_beat = store_default;
+            if policy.max_heartbeat_interval() == HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL {
+                spec.policy.set_max_heartbeat_interval(store_default);
             }
         })
     }
@@ -203,7 +205,7 @@ impl Lock {
         self.modify(|spec| spec.use_local_queue = enabled)
     }
 
-    #[allow(missing_docs)]
+    #[doc(hidden)]
     #[deprecated = "renamed to Mutex::local_queue"]
     pub fn cohort(self, enabled: bool) -> Mutex {
         self.local_queue(enabled)
@@ -277,14 +279,14 @@ impl Lock {
         if let Some(permits) = self.invalid_permits {
             let capacity = self.spec.permits.capacity();
             let message = format!("{permits} permits cannot be acquired: the lock has {capacity}");
-            return Err(Error::config(message).about(self.resource()));
+            return Err(Error::config(message).with_resource(self.resource()));
         }
         if let Some(length) = self.spec.label.as_deref().map(str::len)
             && length > MAX_LABEL_BYTES
         {
             let message =
                 format!("the label must be at most {MAX_LABEL_BYTES} bytes, got {length}");
-            return Err(Error::config(message).about(self.resource()));
+            return Err(Error::config(message).with_resource(self.resource()));
         }
         Ok(self.session.acquire(&self.spec, self.owner, limit).await?.map(Guard::from_hold))
     }

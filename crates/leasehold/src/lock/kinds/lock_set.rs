@@ -4,7 +4,7 @@ use super::Lock;
 use crate::driver::{ResumedHold, WaitLimit};
 use crate::error::Error;
 use crate::fence::Fence;
-use crate::lock::detached_hold::Claimed;
+use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
 use futures_util::StreamExt;
@@ -73,7 +73,7 @@ impl LockSet {
         };
         if let Some(pair) = locks.windows(2).find(conflicts) {
             let message = "a lock set contains this name twice, with different permits";
-            return Err(Error::config(message).about(pair[0].resource()));
+            return Err(Error::config(message).with_resource(pair[0].resource()));
         }
         locks.dedup_by(|one, other| one.resource() == other.resource());
         if locks.is_empty() {
@@ -126,11 +126,11 @@ impl LockSet {
     }
 
     /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
-    /// Unlike with [`Claimed::resume`], the guards use the locks' options and release on drop.
+    /// Unlike with [`DetachedHold::resume`], the guards use the locks' options and release on drop.
     /// Returns `None` if one of the holds is lost; the others are then released.
     ///
     /// # Errors
-    /// Same as [`Claimed::resume`]. If the store does not reply, the holds stay detached.
+    /// Same as [`DetachedHold::resume`]. If the store does not reply, the holds stay detached.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the holds detached, or releases them if all were renewed.
@@ -141,7 +141,8 @@ impl LockSet {
     ) -> Result<Option<GuardSet>, Error> {
         let renew = async |lock: &Lock| {
             let Fence { token, claim } = fence_for(lock.resource());
-            let detached = Claimed::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
+            let detached =
+                DetachedHold::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
             let renewed = detached.renew_once(&lock.spec().policy).await?;
             Ok::<_, Error>(
                 renewed.map(|it| (detached, ResumedHold { token, is_owned: true, ..it })),

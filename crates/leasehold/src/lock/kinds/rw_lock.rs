@@ -3,7 +3,7 @@
 use super::Lock;
 use crate::error::Error;
 use crate::lock::session::ClientSession;
-use leasehold_core::Want;
+use leasehold_core::PermitRequest;
 use std::sync::Arc;
 
 /// A lock with one writer or many readers. [`RwLock::read`] and [`RwLock::write`] each return a
@@ -37,7 +37,8 @@ pub struct RwLock {
 
 impl RwLock {
     pub(crate) fn new(session: &Arc<ClientSession>, name: &str) -> Result<RwLock, Error> {
-        let one_permit = Want::new(1, Want::READERS).expect("a read-write lock has a permit");
+        let one_permit =
+            PermitRequest::new(1, PermitRequest::READERS).expect("a read-write lock has a permit");
         Ok(RwLock { reader: Lock::new(session, name, one_permit)? })
     }
 
@@ -48,6 +49,6 @@ impl RwLock {
 
     /// Returns the lock for exclusive write access.
     pub fn write(&self) -> Lock {
-        self.read().permits(Want::READERS)
+        self.read().permits(PermitRequest::READERS)
     }
 }

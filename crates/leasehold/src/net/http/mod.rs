@@ -5,7 +5,7 @@ mod pool;
 use crate::error::Error;
 use crate::net::tls::{self, Remedies, Roots, client_config};
 use crate::net::{Verify, dial};
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use chrono::DateTime;
 use leasehold_core::Instant;
 use pool::HttpPool;
@@ -49,7 +49,7 @@ impl HttpRoute {
 
 /// The connections to one service.
 pub(crate) struct Http {
-    world: World,
+    world: Runtime,
     state: Mutex<ServiceState>,
 }
 
@@ -69,7 +69,7 @@ impl Http {
     ///
     /// # Errors
     /// Config, if the certificates cannot be used.
-    pub(crate) fn new(route: HttpRoute, world: &World) -> Result<Http, Error> {
+    pub(crate) fn new(route: HttpRoute, world: &Runtime) -> Result<Http, Error> {
         let state = ServiceState {
             client: HttpPool::new(&route)?,
             route,
@@ -80,7 +80,7 @@ impl Http {
         Ok(Http { world: world.clone(), state: Mutex::new(state) })
     }
 
-    pub(crate) fn world(&self) -> &World {
+    pub(crate) fn world(&self) -> &Runtime {
         &self.world
     }
 
@@ -168,7 +168,7 @@ impl Http {
         if !is_connect {
             let cause = dial::root_cause(error);
             let lost = Error::unavailable(format!("the connection to {address} was lost"));
-            return lost.caused_by(cause).maybe_done();
+            return lost.caused_by(cause).with_unknown_outcome();
         }
         let cause = match dial::root_cause(error) {
             _ if http_error.is_some_and(reqwest::Error::is_timeout) => {
@@ -253,14 +253,14 @@ const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
 /// gateway also returns 503 if it loses the server's response.
 pub(crate) fn throttled_error(status: StatusCode) -> Error {
     let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
-    if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.maybe_done() }
+    if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.with_unknown_outcome() }
 }
 
 /// Returns the error for a status that has no specific meaning for the store.
 pub(crate) fn unexpected_status(status: StatusCode) -> Error {
     let message = format!("the server answered with status {status}");
     if status.is_server_error() {
-        Error::unavailable(message).maybe_done()
+        Error::unavailable(message).with_unknown_outcome()
     } else {
         Error::unexpected_reply(message)
     }
@@ -277,7 +277,7 @@ pub(crate) fn is_rate_limit(error: &Error) -> bool {
 /// # Errors
 /// Those of `work`, and unavailable if it takes too long.
 pub(crate) async fn open<T, F>(
-    world: &World,
+    world: &Runtime,
     has_responded: impl Fn() -> bool + Send + 'static,
     work: F,
 ) -> Result<T, Error>
@@ -289,9 +289,9 @@ where
     let task = world.spawn_with_output(async move {
         let timed_out = || Err(Error::unavailable("the server does not answer"));
         let mut work = std::pin::pin!(work);
-        let mut result = clock.until(clock.now() + OPEN_TIMEOUT, &mut work).await;
+        let mut result = clock.timeout_at(clock.now() + OPEN_TIMEOUT, &mut work).await;
         if result.is_none() && has_responded() {
-            result = clock.until(clock.now() + OPEN_TIMEOUT * 2, work).await;
+            result = clock.timeout_at(clock.now() + OPEN_TIMEOUT * 2, work).await;
         }
         result.unwrap_or_else(timed_out)
     });
@@ -317,7 +317,7 @@ mod tests {
     fn http() -> Http {
         Http::new(
             HttpRoute::new(tls_config(None, Verify::All, false).unwrap(), ""),
-            &World::with_thread("http").unwrap(),
+            &Runtime::with_thread("http").unwrap(),
         )
         .unwrap()
     }

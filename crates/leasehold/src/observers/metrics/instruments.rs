@@ -1,6 +1,6 @@
 //! The counters, gauges and histograms of one group of resources, and how each event changes them.
 
-use crate::observers::observer::{Observed, What};
+use crate::observers::observer::{EventKind, LockEvent};
 use crate::observers::outcome_labels::{error_label, failure_label, loss_label, release_label};
 use metrics::{
     Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder, SharedString, Unit,
@@ -124,49 +124,51 @@ impl Instruments {
         }
     }
 
-    pub(super) fn record(&self, event: &Observed) {
-        match &event.what {
-            What::Attempt => {
+    pub(super) fn record(&self, event: &LockEvent) {
+        match event.kind() {
+            EventKind::Attempt => {
                 self.attempts.increment(1);
                 self.waiting.increment(1.0);
             }
-            What::Granted(_) => {
+            EventKind::Granted(_) => {
                 self.waiting.decrement(1.0);
                 self.held.increment(1.0);
                 self.grants.increment(1);
-                self.acquire_granted.record(event.after);
+                self.acquire_granted.record(event.elapsed());
                 self.success_ratio.add_success();
             }
-            What::Failed(reason) => self.record_failure(failure_label(reason), event.after),
-            What::Released(result) => {
+            EventKind::Failed(reason) => {
+                self.record_failure(failure_label(reason), event.elapsed())
+            }
+            EventKind::Released(result) => {
                 self.releases.get(release_label(result)).increment(1);
-                match event.took {
+                match event.release_latency() {
                     Some(latency) => self.release.record(latency),
                     None => self.hand_offs.increment(1),
                 }
-                self.record_hold_end(event.after);
+                self.record_hold_end(event.elapsed());
             }
-            What::Lost(reason) => {
+            EventKind::Lost(reason) => {
                 self.losses.get(loss_label(*reason)).increment(1);
-                self.record_hold_end(event.after);
+                self.record_hold_end(event.elapsed());
             }
-            What::Detached => {
+            EventKind::Detached => {
                 self.detached.increment(1);
-                self.record_hold_end(event.after);
+                self.record_hold_end(event.elapsed());
             }
-            What::Renewed => self.renewals.increment(1),
-            What::RenewalFailed(error) => {
+            EventKind::Renewed => self.renewals.increment(1),
+            EventKind::RenewalFailed(error) => {
                 self.renewal_failures.get(error_label(error.kind())).increment(1)
             }
-            What::InDoubt => self.in_doubt.increment(1),
-            What::Recovered => self.recovered.increment(1),
-            What::NearMaxHold => self.near_max_hold.increment(1),
-            What::Capacity { .. }
-            | What::LetGo(_)
-            | What::RequestFailed(_)
-            | What::ServerFailed(_)
-            | What::Unprotected
-            | What::Waiting { .. } => {}
+            EventKind::InDoubt => self.in_doubt.increment(1),
+            EventKind::Recovered => self.recovered.increment(1),
+            EventKind::NearMaxHold => self.near_max_hold.increment(1),
+            EventKind::Capacity { .. }
+            | EventKind::LetGo(_)
+            | EventKind::RequestFailed(_)
+            | EventKind::ServerFailed(_)
+            | EventKind::Unprotected
+            | EventKind::Waiting { .. } => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 mod instruments;
 
-use crate::observers::observer::{Observed, Observer, What};
+use crate::observers::observer::{EventKind, LockEvent, Observer};
 use instruments::{Instruments, count_server_failure};
 use leasehold_core::ResourceName;
 use metrics::{Recorder, SharedString};
@@ -24,7 +24,7 @@ type GroupFn = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 /// increase. Resource names are not labels, since each would add a series to every metric: use
 /// [`Metrics::by`] to group resources. Clients that share an observer are counted together.
 ///
-/// It is called inline ([`Observer::is_prompt`]), which is cheaper than sending the event to
+/// It is called inline ([`Observer::is_inline`]), which is cheaper than sending the event to
 /// another thread, so the recorder must not block. `metrics-exporter-prometheus` buffers each
 /// timing until its next render or upkeep: run either every few seconds. It only exports histograms
 /// if it is given [`Metrics::BUCKETS`].
@@ -133,8 +133,8 @@ impl Default for Metrics {
 }
 
 impl Observer for Metrics {
-    fn saw(&self, event: &Observed) {
-        if let What::ServerFailed(server) = &event.what {
+    fn on_event(&self, event: &LockEvent) {
+        if let EventKind::ServerFailed(server) = event.kind() {
             return self.with_recorder(|recorder| count_server_failure(recorder, server));
         }
         match &self.group_of {
@@ -143,7 +143,15 @@ impl Observer for Metrics {
         }
     }
 
+    fn saw(&self, event: &LockEvent) {
+        self.on_event(event);
+    }
+
     fn is_prompt(&self) -> bool {
+        self.is_inline()
+    }
+
+    fn is_inline(&self) -> bool {
         true
     }
 }

@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use leasehold::engines::memory::MemoryStore;
 use leasehold::{
-    Client, ErrorKind, Failure, Guard, GuardState, Mutex, Observed, Observer, Released, Renewal,
-    ResourceName, What,
+    Client, ErrorKind, EventKind, Failure, Guard, GuardState, LockEvent, Mutex, Observer, Released,
+    Renewal, ResourceName,
 };
 use std::future::Future;
 use std::sync::Arc;
@@ -354,7 +354,7 @@ async fn detached_hold_is_not_handed_off(url: &str) {
     let detached = held.detach().await.unwrap();
     await_waiters(&other, 1).await;
     assert!(!next.is_finished());
-    let hold = other.claimed("a", detached.claim).unwrap();
+    let hold = other.detached_hold("a", detached.claim).unwrap();
     assert_eq!(hold.release().await.unwrap(), Released::Released);
     let next = granted(next).await;
     assert!(next.token() > detached.token);
@@ -411,13 +411,13 @@ struct EventCounts {
 }
 
 impl Observer for EventCounts {
-    fn saw(&self, event: &Observed) {
-        let count = match &event.what {
-            What::Attempt => &self.attempts,
-            What::Granted(_) => &self.grants,
-            What::Failed(Failure::TimedOut) => &self.timeouts,
-            What::Failed(Failure::Cancelled) => &self.cancelled,
-            What::Released(_) => &self.releases,
+    fn on_event(&self, event: &LockEvent) {
+        let count = match event.kind() {
+            EventKind::Attempt => &self.attempts,
+            EventKind::Granted(_) => &self.grants,
+            EventKind::Failed(Failure::TimedOut) => &self.timeouts,
+            EventKind::Failed(Failure::Cancelled) => &self.cancelled,
+            EventKind::Released(_) => &self.releases,
             _ => return,
         };
         count.fetch_add(1, Ordering::SeqCst);

@@ -82,10 +82,10 @@ struct Attempts {
 }
 
 impl Observer for Attempts {
-    fn saw(&self, event: &Observed) {
-        match &event.what {
-            What::Attempt => self.started.fetch_add(1, Ordering::SeqCst),
-            What::Granted(_) | What::Failed(_) => {
+    fn on_event(&self, event: &LockEvent) {
+        match event.kind() {
+            EventKind::Attempt => self.started.fetch_add(1, Ordering::SeqCst),
+            EventKind::Granted(_) | EventKind::Failed(_) => {
                 let ended = self.ended.fetch_add(1, Ordering::SeqCst) + 1;
                 self.unmatched.fetch_add(
                     usize::from(ended > self.started.load(Ordering::SeqCst)),
@@ -232,14 +232,14 @@ fn shutdown_reports_outcome_of_every_attempt() {
 struct HoldEndings(std::sync::Mutex<Vec<(String, bool)>>);
 
 impl Observer for HoldEndings {
-    fn saw(&self, event: &Observed) {
-        let label = match &event.what {
-            What::Released(_) => "released",
-            What::Lost(_) => "lost",
-            What::LetGo(_) => "after loss",
+    fn on_event(&self, event: &LockEvent) {
+        let label = match event.kind() {
+            EventKind::Released(_) => "released",
+            EventKind::Lost(_) => "lost",
+            EventKind::LetGo(_) => "after loss",
             _ => return,
         };
-        self.0.lock().unwrap().push((label.into(), event.took.is_some()));
+        self.0.lock().unwrap().push((label.into(), event.release_latency().is_some()));
     }
 }
 

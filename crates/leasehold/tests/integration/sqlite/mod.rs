@@ -4,7 +4,7 @@
 mod processes;
 
 use leasehold::engine::{Event, Operation, Reach, Request};
-use leasehold::{ClaimId, ErrorKind, Want};
+use leasehold::{ClaimId, ErrorKind, PermitRequest};
 use leasehold_core::{
     ClaimOptions, ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, ReqNo,
 };
@@ -132,7 +132,7 @@ async fn inspect_shows_pid_and_label_of_holder() {
     holder.read_report("granted");
     let client = db.client();
     let inspection = client.engine.inspect(name("a"), client.deadline()).await.unwrap();
-    let info = inspection.holders[0].about.as_ref().unwrap();
+    let info = inspection.holders[0].client_info().unwrap();
     assert_eq!((info.pid, info.label.as_deref()), (holder.id(), Some("worker")));
 }
 
@@ -509,7 +509,8 @@ async fn waiter_of_other_boot_does_not_block_queue() {
 async fn mutex_granted_after_readers_is_stored_with_capacity_one() {
     let db = TestDb::new();
     let (reader, mut mutex) = (db.client(), db.client());
-    let read = Request { want: Want::new(1, 8).unwrap(), ..reader.new_claim("a", long_terms()) };
+    let read =
+        Request { want: PermitRequest::new(1, 8).unwrap(), ..reader.new_claim("a", long_terms()) };
     let claim = read.claim;
     assert!(matches!(reader.engine.claim(read).await, Ok(ClaimReply::Granted(_))));
     let request = as_waiter(mutex.new_claim("a", long_terms()), ReqNo(1));

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use leasehold::conformance::{Requester, Store};
 use leasehold::engine::{ClientInfo, Event, Operation, Request};
 use leasehold::engines::sqlite::SqliteEngine;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold::{ClaimId, Error, Instant, ResourceName};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, ReleaseMode, ReleaseReply, ReqNo,
@@ -205,12 +205,12 @@ pub fn release_request(resource: &str, claim: ClaimId, mode: ReleaseMode) -> Req
 pub struct Client {
     pub engine: Requester,
     pub events: UnboundedReceiver<Event>,
-    pub runtime: World,
+    pub runtime: Runtime,
     id: u64,
 }
 
 impl Client {
-    fn open(path: &Path, runtime: World, label: &str) -> Result<Client, Error> {
+    fn open(path: &Path, runtime: Runtime, label: &str) -> Result<Client, Error> {
         let info = ClientInfo {
             host: "host".into(),
             pid: std::process::id(),
@@ -378,7 +378,7 @@ pub fn run_job() {
     let Ok(job) = env::var(JOB_VAR) else { return };
     let path = PathBuf::from(env::var_os(DATABASE_VAR).unwrap());
     let (job, argument) = job.split_once(' ').unwrap_or((&job, ""));
-    let client = Client::open(&path, World::with_thread("worker").unwrap(), "worker");
+    let client = Client::open(&path, Runtime::with_thread("worker").unwrap(), "worker");
     let client = match client {
         Ok(client) => client,
         Err(error) => return report("error", &format!("{:?}", error.kind())),

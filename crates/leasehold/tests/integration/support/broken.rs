@@ -3,15 +3,15 @@
 use futures_util::FutureExt;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{
-    Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reply,
+    Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reply,
     Request,
 };
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
-    Block, Blocker, ClaimReply, Grant, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, Renewed,
-    ReqNo, Want,
+    Block, Blocker, ClaimReply, Grant, LeaseSpan, PermitRequest, ReleaseMode, ReleaseReply,
+    RenewReply, Renewed, ReqNo,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -68,12 +68,17 @@ pub enum Flaw {
 /// Opens a fresh store whose clients all have the same flaw.
 pub fn open(flaw: Flaw) -> impl Store {
     let state = Arc::new(Mutex::new(SharedState::default()));
-    Fixture { store: MemoryStore::new(), world: World::with_thread("broken").unwrap(), flaw, state }
+    Fixture {
+        store: MemoryStore::new(),
+        world: Runtime::with_thread("broken").unwrap(),
+        flaw,
+        state,
+    }
 }
 
 struct Fixture {
     store: MemoryStore,
-    world: World,
+    world: Runtime,
     flaw: Flaw,
     state: Arc<Mutex<SharedState>>,
 }
@@ -90,7 +95,7 @@ struct SharedState {
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 
@@ -104,7 +109,7 @@ impl Store for Fixture {
         Box::pin(async { Arc::new(broken) as Arc<dyn Engine> })
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         match self.flaw {
             Flaw::None => Duration::from_secs(30),
             // Suites wait for events that this engine never sends, so keep the timeout short.
@@ -117,7 +122,7 @@ impl Store for Fixture {
 struct BrokenEngine {
     inner: Arc<dyn Engine>,
     store: MemoryStore,
-    world: World,
+    world: Runtime,
     state: Arc<Mutex<SharedState>>,
     flaw: Flaw,
     client: u64,
@@ -143,7 +148,7 @@ impl Engine for BrokenEngine {
         })
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         let (flaw, reply) = (self.flaw, self.inner.inspect(self.mangle_name(&resource), deadline));
         Box::pin(async move {
             let mut inspection = reply.await?;
@@ -155,7 +160,7 @@ impl Engine for BrokenEngine {
         })
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         let (flaw, reply) = (self.flaw, self.inner.list(deadline));
         Box::pin(async move {
             let mut list = reply.await?;
@@ -176,11 +181,11 @@ impl Engine for BrokenEngine {
         resource: ResourceName,
         permits: u32,
         deadline: Instant,
-    ) -> Answer<Option<u32>> {
+    ) -> EngineFuture<Option<u32>> {
         self.inner.resize(self.mangle_name(&resource), permits, deadline)
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         if self.flaw == Flaw::CloseReleasesHolds {
             self.expire_own_holds();
         }
@@ -307,7 +312,7 @@ impl BrokenEngine {
             Flaw::NeverExpires => req.terms.ttl = Duration::from_secs(86_400),
             Flaw::LockDelayIsIgnored => req.terms.lock_delay = Duration::ZERO,
             Flaw::DetachIsForgotten => req.operation = without_detach(req.operation),
-            Flaw::RenewalKeepsOnePermit => req.want = Want::new(1, u32::MAX).unwrap(),
+            Flaw::RenewalKeepsOnePermit => req.want = PermitRequest::new(1, u32::MAX).unwrap(),
             Flaw::GrantsEveryClaim => {
                 return Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(ttl))));
             }

@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::etcd;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::etcd::EtcdServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,17 +19,17 @@ pub fn open() -> impl Store {
         server.enable_auth("p");
         server
     });
-    Fixture { server, prefix, world: World::with_thread("etcd").unwrap() }
+    Fixture { server, prefix, world: Runtime::with_thread("etcd").unwrap() }
 }
 
 struct Fixture {
     server: &'static EtcdServer,
     prefix: String,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

@@ -4,24 +4,24 @@ use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::engines::open_with_fallback;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold::{Instant, ResourceName, Timing};
 use std::sync::Arc;
 
 pub fn open() -> impl Store {
     Fixture {
-        name: format!("fallback {:x}", World::unique()),
-        world: World::with_thread("fallback").unwrap(),
+        name: format!("fallback {:x}", Runtime::unique_id()),
+        world: Runtime::with_thread("fallback").unwrap(),
     }
 }
 
 struct Fixture {
     name: String,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::kubernetes;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::kubernetes::KubeServer;
 use std::sync::{Arc, OnceLock};
 
@@ -12,16 +12,16 @@ use std::sync::{Arc, OnceLock};
 pub fn open() -> impl Store {
     static SERVER: OnceLock<KubeServer> = OnceLock::new();
     let server = SERVER.get_or_init(KubeServer::start);
-    Fixture { server, world: World::with_thread("kubernetes").unwrap() }
+    Fixture { server, world: Runtime::with_thread("kubernetes").unwrap() }
 }
 
 struct Fixture {
     server: &'static KubeServer,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

@@ -3,20 +3,20 @@
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use std::sync::Arc;
 
 pub fn open() -> impl Store {
-    Fixture { store: MemoryStore::new(), world: World::with_thread("memory").unwrap() }
+    Fixture { store: MemoryStore::new(), world: Runtime::with_thread("memory").unwrap() }
 }
 
 struct Fixture {
     store: MemoryStore,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

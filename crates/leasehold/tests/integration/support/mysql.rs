@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::mysql;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::mysql::MysqlServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -31,17 +31,17 @@ pub fn open() -> impl Store {
     let server = SERVER.get_or_init(MysqlServer::start);
     let database = format!("d{}", NEXT_DATABASE.fetch_add(1, Ordering::Relaxed));
     server.query(&setup_sql(&database));
-    Fixture { server, database, world: World::with_thread("mysql").unwrap() }
+    Fixture { server, database, world: Runtime::with_thread("mysql").unwrap() }
 }
 
 struct Fixture {
     server: &'static MysqlServer,
     database: String,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

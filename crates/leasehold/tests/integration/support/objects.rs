@@ -3,7 +3,7 @@
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::objects;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::minio::MinioServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,16 +14,19 @@ pub fn open() -> impl Store {
     static NEXT_FOLDER: AtomicU32 = AtomicU32::new(0);
     let folder = format!("/f{}", NEXT_FOLDER.fetch_add(1, Ordering::Relaxed));
     let server = SERVER.get_or_init(MinioServer::start);
-    Fixture { url: server.url_at(server.port(), &folder), world: World::with_thread("s3").unwrap() }
+    Fixture {
+        url: server.url_at(server.port(), &folder),
+        world: Runtime::with_thread("s3").unwrap(),
+    }
 }
 
 struct Fixture {
     url: String,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::postgres;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::postgres::PostgresServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -40,17 +40,17 @@ pub fn open() -> impl Store {
         server
     });
     server.query(&setup_sql(&schema));
-    Fixture { server, schema, world: World::with_thread("postgres").unwrap() }
+    Fixture { server, schema, world: Runtime::with_thread("postgres").unwrap() }
 }
 
 struct Fixture {
     server: &'static PostgresServer,
     schema: String,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::redis::RedisServer;
 use leasehold_wire::{Call, Space};
 use std::collections::HashMap;
@@ -12,16 +12,16 @@ use std::sync::Arc;
 
 /// Opens an isolated store on a fresh server.
 pub fn open() -> impl Store {
-    Fixture { server: RedisServer::start(), world: World::with_thread("redis").unwrap() }
+    Fixture { server: RedisServer::start(), world: Runtime::with_thread("redis").unwrap() }
 }
 
 struct Fixture {
     server: RedisServer,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

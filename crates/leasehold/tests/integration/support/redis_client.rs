@@ -3,7 +3,7 @@
 use leasehold::conformance::Requester;
 use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseTerms, ReleaseMode, ReleaseReply, RenewReply, ReqNo,
@@ -34,7 +34,7 @@ pub fn name(text: &str) -> ResourceName {
 pub struct Client {
     pub engine: Requester,
     pub redis: Arc<RedisEngine>,
-    pub world: World,
+    pub world: Runtime,
     pub id: u64,
     events: UnboundedReceiver<Event>,
 }
@@ -51,7 +51,7 @@ impl Client {
     }
 
     pub async fn open_with(url: &str, options: RedisOptions) -> Result<Client, Error> {
-        let world = World::with_thread("redis").unwrap();
+        let world = Runtime::with_thread("redis").unwrap();
         let id = world.random();
         let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
         let mut opened = None;

@@ -5,7 +5,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::redis::quorum::RedlockEngine;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use leasehold_wire::Space;
 use leasehold_wire::quorum::QuorumKeys;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use std::time::Duration;
 
 /// Opens an isolated store on three fresh servers.
 pub fn open() -> impl Store {
-    Fixture { servers: Servers::start(3), world: World::with_thread("redlock").unwrap() }
+    Fixture { servers: Servers::start(3), world: Runtime::with_thread("redlock").unwrap() }
 }
 
 struct Fixture {
     servers: Servers,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

@@ -1,6 +1,6 @@
 //! Scenarios that the tests of several stores share, most of them with injected faults.
 
-use leasehold::{Client, ErrorKind, Guard, GuardState, Observed, Observer, What};
+use leasehold::{Client, ErrorKind, EventKind, Guard, GuardState, LockEvent, Observer};
 use leasehold_testkit::proxy::Proxy;
 use rustix::process::Signal;
 use std::cell::Cell;
@@ -267,8 +267,8 @@ pub async fn keep_newer_record(url: &str, write: impl Fn(&str), read: impl Fn() 
 struct Failures(Mutex<Vec<String>>);
 
 impl Observer for Failures {
-    fn saw(&self, event: &Observed) {
-        if let What::RequestFailed(error) = &event.what {
+    fn on_event(&self, event: &LockEvent) {
+        if let EventKind::RequestFailed(error) = event.kind() {
             self.0.lock().unwrap().push(error.to_string());
         }
     }

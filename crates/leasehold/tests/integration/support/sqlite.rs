@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::sqlite::SqliteEngine;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub fn open() -> Database {
 /// A lock database that is deleted with its directory on drop.
 pub struct Database {
     directory: TempDir,
-    world: World,
+    world: Runtime,
 }
 
 impl Database {
@@ -26,7 +26,7 @@ impl Database {
     pub fn new() -> Database {
         Database {
             directory: TempDir::new().unwrap(),
-            world: World::with_thread("sqlite").unwrap(),
+            world: Runtime::with_thread("sqlite").unwrap(),
         }
     }
 
@@ -52,7 +52,7 @@ impl Database {
 }
 
 impl Store for Database {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

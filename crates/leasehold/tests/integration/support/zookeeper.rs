@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::zookeeper;
-use leasehold::world::World;
+use leasehold::world::Runtime;
 pub use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,18 +17,18 @@ pub fn open() -> impl Store {
     Fixture {
         server: SERVER.get_or_init(ZookeeperServer::start),
         path,
-        world: World::with_thread("zookeeper").unwrap(),
+        world: Runtime::with_thread("zookeeper").unwrap(),
     }
 }
 
 struct Fixture {
     server: &'static ZookeeperServer,
     path: String,
-    world: World,
+    world: Runtime,
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &World {
+    fn world(&self) -> &Runtime {
         &self.world
     }
 

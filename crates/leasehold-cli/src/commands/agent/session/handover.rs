@@ -9,7 +9,7 @@ use crate::commands::agent::requests::{DetachRequest, FreeRequest};
 use crate::commands::agent::responses::DetachResponse;
 use crate::commands::agent::ticket::Ticket;
 use futures_util::future::join_all;
-use leasehold::{Claimed, Client, Error, HoldPolicy, Instant, Released};
+use leasehold::{Client, DetachedHold, Error, HoldPolicy, Instant, Released};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::spawn_local;
@@ -129,9 +129,11 @@ impl Session {
 /// An invalid name or claim id, or a store error.
 pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool, Error> {
     let to_hold = |(name, claim): (&String, &String)| {
-        client.claimed(name, claim.parse().map_err(|error| Error::config(format!("{error}")))?)
+        client
+            .detached_hold(name, claim.parse().map_err(|error| Error::config(format!("{error}")))?)
     };
-    let claims = request.claims.iter().map(to_hold).collect::<Result<Vec<Claimed>, Error>>()?;
+    let claims =
+        request.claims.iter().map(to_hold).collect::<Result<Vec<DetachedHold>, Error>>()?;
     if !instance::has_exited(&request.instance).await {
         return Ok(false);
     }

@@ -23,7 +23,8 @@ use crate::store::notices;
 use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;
 use leasehold::{
-    ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy, Notice,
+    ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LossReason,
+    Notice,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -50,7 +51,7 @@ pub struct Session {
     recent_detaches: RefCell<VecDeque<handover::RecentDetach>>,
     outbox: Outbox,
     /// Carries the losses that the library reports on its own thread.
-    losses: UnboundedSender<(u64, LostWhy)>,
+    losses: UnboundedSender<(u64, LossReason)>,
     /// When [`Session::supervise`] runs next, unless it is woken.
     wakes_at: Cell<Instant>,
     wake: Notify,
@@ -101,7 +102,7 @@ impl Session {
         version: u64,
         link: Rc<StoreLink>,
         outbox: Outbox,
-        losses: UnboundedSender<(u64, LostWhy)>,
+        losses: UnboundedSender<(u64, LossReason)>,
     ) -> Session {
         Session {
             version,
@@ -306,7 +307,9 @@ impl Session {
             let code = (self.version > 1).then(|| reason.as_str());
             self.outbox.send(&LossEvent { lost: id, why: reason.to_string(), reason: code });
             // Monitors detect an expiry themselves, and the other reasons have their own notices.
-            if let HoldLoss::MaxHold | HoldLoss::Lease(LostWhy::Ended | LostWhy::Store) = reason {
+            if let HoldLoss::MaxHold | HoldLoss::Lease(LossReason::Ended | LossReason::Store) =
+                reason
+            {
                 self.publish(notices::for_loss(hold.guards()));
             }
         }

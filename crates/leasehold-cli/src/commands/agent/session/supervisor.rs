@@ -6,7 +6,7 @@ use crate::commands::agent::hold::{HoldLoss, abandon_all};
 use crate::os::now;
 use crate::os::peer::{ClientProcess, ProcessState};
 use crate::os::service::process_state;
-use leasehold::{Client, Instant, LostWhy};
+use leasehold::{Client, Instant, LossReason};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -24,7 +24,7 @@ impl Session {
         self: Rc<Session>,
         mut closing: watch::Receiver<bool>,
         peer: ClientProcess,
-        mut losses: UnboundedReceiver<(u64, LostWhy)>,
+        mut losses: UnboundedReceiver<(u64, LossReason)>,
     ) {
         let (mut last_running, mut next_poll) = (now(), now());
         loop {

@@ -6,7 +6,7 @@ use super::server::{as_list, as_number, as_text, cmd};
 use crate::engines::redis::transport::connection::Connection;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::finding::text::humane;
+use crate::finding::text::format_duration;
 use futures_util::future::join_all;
 use leasehold_core::Instant;
 use leasehold_wire::Reply;
@@ -153,14 +153,14 @@ fn check_rate(readings: &[ClockReading], server: &Server) -> Finding {
     if worst == 0 {
         let detail = format!(
             "over {} no reading was off by more than its own round trip and 1 %",
-            humane(period)
+            format_duration(period)
         );
         return Finding::ok(id, "the server's clock runs at this host's rate", detail);
     }
     let direction = if worst < 0 { "lost" } else { "gained" };
     let detail = format!(
         "over {} it {direction} at least {} on this host's steady clock",
-        humane(period),
+        format_duration(period),
         format_us(worst.unsigned_abs())
     );
     Finding::danger(id, "the server's clock jumped, or runs at another rate", detail)
@@ -248,7 +248,7 @@ fn escape_key(key: &str) -> String {
 fn format_us(us: u128) -> String {
     match u64::try_from(us).unwrap_or(u64::MAX) {
         us @ 0..1000 => format!("{us}µs"),
-        us => humane(Duration::from_micros(us)),
+        us => format_duration(Duration::from_micros(us)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::server::{Denial, Server, as_list, as_number, as_text, cmd, escape_glob};
 use crate::error::Error;
-use crate::finding::text::humane;
+use crate::finding::text::format_duration;
 use crate::finding::{Finding, Severity, text};
 use leasehold_wire::record::RecordValue;
 use leasehold_wire::{Record, Reply, Space};
@@ -155,9 +155,10 @@ fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
             key,
             if is_ours { "a Leasehold claim".into() } else { "of another client".into() },
         ),
-        Some(pttl) if !is_ours => scan
-            .foreign
-            .add(key, format!("expires in {}", humane(Duration::from_millis(pttl.unsigned_abs())))),
+        Some(pttl) if !is_ours => scan.foreign.add(
+            key,
+            format!("expires in {}", format_duration(Duration::from_millis(pttl.unsigned_abs()))),
+        ),
         _ => {}
     }
 }

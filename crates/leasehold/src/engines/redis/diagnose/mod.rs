@@ -16,7 +16,7 @@ use crate::engines::redis::transport::config::{RedisOptions, Target};
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
 use crate::url::{Scheme, Url};
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::ResourceName;
 use server::{Server, cmd};
 use std::time::Duration;
@@ -30,7 +30,7 @@ const MIN_CLOCK_SAMPLE_PERIOD: Duration = Duration::from_millis(300);
 /// The server cannot be reached, rejects the credentials, or stops responding.
 pub(crate) async fn diagnose(
     url: &str,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let result = match Url::parse(url).scheme() {
@@ -38,12 +38,12 @@ pub(crate) async fn diagnose(
         Some(Scheme::RedisCluster) => topology::check_cluster(url, world, read_only).await,
         _ => check_standalone(url, world, read_only).await,
     };
-    result.map_err(|error| error.on(NAME))
+    result.map_err(|error| error.with_engine(NAME))
 }
 
 async fn check_standalone(
     url: &str,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     check_server(
@@ -60,7 +60,7 @@ async fn check_server(
     target: Target,
     name: ResourceName,
     url: &str,
-    world: &World,
+    world: &Runtime,
 ) -> Result<Vec<Finding>, Error> {
     let read_only = target.read_only;
     let server = Server::connect(target, name, url, world).await?;
@@ -75,7 +75,7 @@ async fn check_server(
 
 /// The name of a lock that no other client uses.
 fn unique_name() -> ResourceName {
-    ResourceName::new(&format!("leasehold-doctor:{:016x}", World::unique()))
+    ResourceName::new(&format!("leasehold-doctor:{:016x}", Runtime::unique_id()))
         .expect("it is short and has no control character")
 }
 

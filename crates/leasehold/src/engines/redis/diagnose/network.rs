@@ -4,7 +4,7 @@ use super::server::{Denial, KEY_TTL_MS, Server, as_list, as_number, as_text, cmd
 use crate::engines::redis::transport::script::eval_cmd;
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::{ClaimId, Instant, ReleaseMode};
 use leasehold_wire::{Reply, probe, release};
 use redis::{PushInfo, PushKind};
@@ -215,7 +215,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         Finding::warning(id, "the server rejects PUBLISH from a script", error)
             .means(format!("{POLLING_IMPACT}; `release --force --now` fails for a mutex, and `release --force` takes until the holder's next renewal"))
             .remedy("# if the server wants channel and keys in one slot, as ElastiCache Serverless does: stop all clients, then add ?prefix={leasehold}: to the URL, and ~{leasehold}:* &{leasehold}:* to an ACL")
-    } else if World::within(Duration::from_secs(2), messages.recv()).await.is_some() {
+    } else if Runtime::timeout(Duration::from_secs(2), messages.recv()).await.is_some() {
         let elapsed = server.world.now().since(start);
         Finding::ok(
             id,

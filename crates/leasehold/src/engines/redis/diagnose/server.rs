@@ -8,7 +8,7 @@ use crate::engines::redis::transport::node::timeout_error;
 use crate::error::Error;
 use crate::finding::text;
 use crate::net::dial;
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::ResourceName;
 use leasehold_wire::{Keys, Reply, Space};
 use redis::Cmd;
@@ -42,7 +42,7 @@ pub(super) struct Server {
     /// The URL from the user; it may hold a password.
     pub(super) url: String,
     target: Target,
-    pub(super) world: World,
+    pub(super) world: Runtime,
     connection: Arc<Connection>,
     /// The reply to `INFO`; empty if the server rejects it.
     info: HashMap<String, String>,
@@ -101,7 +101,7 @@ impl Server {
         target: Target,
         name: ResourceName,
         url: &str,
-        world: &World,
+        world: &Runtime,
     ) -> Result<Server, Error> {
         let (connection, hello) = open(&target, world, Arc::new(|_| {})).await?;
         let mut server = Server {
@@ -114,7 +114,7 @@ impl Server {
             config: HashMap::new(),
             unreadable: Vec::new(),
             name,
-            client: World::unique(),
+            client: Runtime::unique_id(),
         };
         server.select_database().await?;
         // Redis 6.2 takes one setting at a time.
@@ -294,7 +294,7 @@ impl Server {
 
 async fn open(
     target: &Target,
-    world: &World,
+    world: &Runtime,
     on_push: OnPush,
 ) -> Result<(Arc<Connection>, Option<Reply>), Error> {
     let watch = DeadlineWatch::new(world.clone());
@@ -306,7 +306,7 @@ async fn open(
 }
 
 async fn with_timeout<T>(target: &Target, work: impl Future<Output = T>) -> Result<T, Error> {
-    World::within(REPLY_TIMEOUT, work).await.ok_or_else(|| timeout_error(target))
+    Runtime::timeout(REPLY_TIMEOUT, work).await.ok_or_else(|| timeout_error(target))
 }
 
 /// Every user may send `HELLO`, even one that may not send `INFO`.

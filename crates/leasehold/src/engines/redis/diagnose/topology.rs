@@ -8,13 +8,13 @@ use crate::engines::redis::transport::connection::DeadlineWatch;
 use crate::engines::redis::{NAME, NodeEventInbox};
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::World;
+use crate::world::Runtime;
 use std::sync::Arc;
 
 /// Checks that the Sentinels agree on the primary, and then checks the primary.
 pub(super) async fn check_sentinel(
     url: &str,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url, &RedisOptions::new())?;
@@ -53,12 +53,12 @@ pub(super) async fn check_sentinel(
 /// Checks each primary of a Cluster.
 pub(super) async fn check_cluster(
     url: &str,
-    world: &World,
+    world: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let seeds = Cluster::parse_url(url, &RedisOptions::new())?;
     let space = seeds[0].space.clone();
-    let (client, about) = (World::unique(), ClientInfo::this_process(None));
+    let (client, about) = (Runtime::unique_id(), ClientInfo::this_process(None));
     let context = Context { world: world.clone(), client, about, events: EventSender::new(|_| {}) };
     let cluster =
         Cluster::new(seeds, NodeEventInbox::default().client_context(&space, &context, |_| false));
@@ -88,7 +88,7 @@ pub(super) async fn check_cluster(
                 Finding::danger(
                     "cluster.node",
                     format!("{address} cannot be used"),
-                    error.on(NAME).to_string(),
+                    error.with_engine(NAME).to_string(),
                 )
                 .means(
                     "its locks are unavailable until a replica takes over; other locks still work",

@@ -198,7 +198,7 @@ impl Locks {
                     let error = raised.err().unwrap_or_else(|| {
                         Error::unavailable("the store has no valid token for this claim")
                     });
-                    let error = if released.is_ok() { error } else { error.maybe_done() };
+                    let error = if released.is_ok() { error } else { error.with_unknown_outcome() };
                     locks.fail_claim(request, conn, error);
                 }
             }

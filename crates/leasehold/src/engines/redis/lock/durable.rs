@@ -53,7 +53,7 @@ impl Locks {
                 let calls = calls.into_iter().map(|call| self.declare_keys(call)).collect();
                 node.confirm(request, calls, on_done)
             }
-            Err(error) => on_done(Err(error.maybe_done())),
+            Err(error) => on_done(Err(error.with_unknown_outcome())),
         }
     }
 

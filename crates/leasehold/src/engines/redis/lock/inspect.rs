@@ -13,7 +13,8 @@ use crate::world::Unpoisoned;
 use futures_util::{StreamExt, stream};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use leasehold_wire::{
-    HoldState, Keys, Listed, LockView, Record, Reply, inspect, registry_claim, registry_field,
+    HoldState, Keys, LockView, Record, RegistryEntry, Reply, inspect, registry_claim,
+    registry_field,
 };
 use redis::{Cmd, cmd};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -35,7 +36,7 @@ pub(crate) type Registries = HashMap<u64, Registry>;
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     pub(crate) info: Option<StoredClient>,
-    pub(crate) claims: HashMap<ClaimId, Listed>,
+    pub(crate) claims: HashMap<ClaimId, RegistryEntry>,
 }
 
 impl Registry {
@@ -290,7 +291,7 @@ fn parse_registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> 
         if field == b"about" {
             registry.info = StoredClient::from_json(&value);
         } else if let Some(claim) = registry_claim(client, &field)
-            && let Some(entry) = Listed::read(&value)
+            && let Some(entry) = RegistryEntry::read(&value)
         {
             registry.claims.insert(claim, entry);
         }
@@ -345,8 +346,9 @@ pub(crate) fn claim_info(
     let entry = registry.and_then(|registry| registry.claims.get(&claim));
     let entry = entry.filter(|entry| entry.resource == *resource);
     let detached = entry.is_some_and(|entry| entry.state == HoldState::Detached);
-    let age =
-        |entry: &Listed| Duration::from_millis((now_us / 1000).saturating_sub(entry.since_ms));
+    let age = |entry: &RegistryEntry| {
+        Duration::from_millis((now_us / 1000).saturating_sub(entry.since_ms))
+    };
     ClaimInfo {
         claim: Some(claim),
         token: entry.and_then(|entry| entry.token),

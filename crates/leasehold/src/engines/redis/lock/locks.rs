@@ -16,7 +16,7 @@ use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::{
     Block, Blocker, ClaimId, Durability, Instant, LeaseSpan, ReleaseMode, RenewReply, Renewed,
     ResourceName,
@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 pub(crate) struct Locks {
     pub(crate) servers: Servers,
     pub(crate) space: Space,
-    pub(crate) runtime: World,
+    pub(crate) runtime: Runtime,
     pub(crate) client: u64,
     pub(crate) events: EventSender,
     /// The smallest valid token of each token counter. A smaller one comes from a store that has
@@ -158,7 +158,9 @@ impl Locks {
     }
 
     pub(crate) fn reply(&self, request: &Request, reply: Reply) {
-        let reply = map_error(reply, |error| error.on(super::NAME).about(&request.resource));
+        let reply = map_error(reply, |error| {
+            error.with_engine(super::NAME).with_resource(&request.resource)
+        });
         self.events.send(request.reply_event(reply));
     }
 
@@ -367,7 +369,7 @@ impl Locks {
 }
 
 pub(crate) fn reject(request: &Request, error: Error) -> Option<Reply> {
-    Some(request.refuse(error.on(super::NAME).about(&request.resource)))
+    Some(request.refuse(error.with_engine(super::NAME).with_resource(&request.resource)))
 }
 
 pub(crate) fn key_cmd(name: &str, key: &str) -> Cmd {

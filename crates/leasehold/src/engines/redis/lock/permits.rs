@@ -14,8 +14,8 @@ use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;
 use leasehold_core::table::Record;
 use leasehold_core::{
-    Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Instant, ReleaseMode, ReleaseReply,
-    ResourceName, Want,
+    Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Instant, PermitRequest, ReleaseMode,
+    ReleaseReply, ResourceName,
 };
 use leasehold_wire::record::{
     FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
@@ -54,7 +54,7 @@ impl Locks {
     /// True for a non-mutex claim, and for each later request of a claim that is in a record.
     pub(crate) fn is_for_permits(&self, request: &Request) -> bool {
         let is_claim = matches!(request.operation, Operation::Claim(_));
-        (is_claim && request.want != Want::ALL_OF_ONE) || self.has_permits(request.claim)
+        (is_claim && request.want != PermitRequest::MUTEX) || self.has_permits(request.claim)
     }
 
     pub(crate) fn has_permits(&self, claim: ClaimId) -> bool {

@@ -31,7 +31,7 @@ pub(crate) async fn run_writer(locks: Arc<Locks>) {
     loop {
         let (woken, counts) =
             (pin!(locks.registry_wake.notified()), pin!(usage.changed.notified()));
-        runtime.until(refresh_at.min(usage.report_due()), select(woken, counts)).await;
+        runtime.timeout_at(refresh_at.min(usage.report_due()), select(woken, counts)).await;
         if let Some(last) = last_write {
             runtime.sleep_until(last + WRITE_INTERVAL).await;
         }

@@ -22,7 +22,7 @@ pub(crate) async fn watch(
     previous: &Inspection,
 ) -> Result<Inspection, Error> {
     let is_incomplete = |holder: &ClaimInfo| {
-        holder.foreign.is_none() && (holder.about.is_none() || holder.token.is_none())
+        holder.foreign.is_none() && (holder.client_info().is_none() || holder.token.is_none())
     };
     if previous.holders.iter().any(is_incomplete) {
         // These arrive in the client's registry, which does not change the lock's key.

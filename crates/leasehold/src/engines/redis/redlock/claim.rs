@@ -156,7 +156,8 @@ impl Quorum {
         let Some(token) = Token::new(0, votes.ballot) else {
             return self.fail_claim(
                 request,
-                Error::unavailable("the servers' clocks exceed the largest token").maybe_done(),
+                Error::unavailable("the servers' clocks exceed the largest token")
+                    .with_unknown_outcome(),
             );
         };
         // Let the next waiter try.

@@ -22,7 +22,7 @@ pub(super) struct Config {
 /// # Errors
 /// The URL is invalid.
 pub fn servers(url: &str) -> Result<Vec<String>, Error> {
-    Ok(Config::parse(url).map_err(|error| error.on(NAME))?.urls)
+    Ok(Config::parse(url).map_err(|error| error.with_engine(NAME))?.urls)
 }
 
 impl Config {

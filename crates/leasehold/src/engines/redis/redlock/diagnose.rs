@@ -7,7 +7,7 @@ use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::diagnose as single;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
-use crate::world::World;
+use crate::world::Runtime;
 use futures_util::future::join_all;
 
 /// Single-server checks that do not apply to a quorum. A server that lost its data, or was replaced
@@ -26,10 +26,10 @@ const SKIPPED_CHECKS: [&str; 7] = [
 /// Checks the servers that `url` names. Runs on the driver thread. Fails if the URL is invalid.
 pub(crate) async fn diagnose(
     url: &str,
-    runtime: &World,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let config = Config::parse(url).map_err(|error| error.on(NAME))?;
+    let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
     let urls = config.urls.clone();
     let addrs: Vec<String> = config.targets.iter().map(addr_of).collect();
     // Checking the votes creates the quorum if it is new, which is a write.
@@ -48,8 +48,8 @@ pub(crate) async fn diagnose(
     Ok(findings)
 }
 
-async fn check_votes(config: Config, runtime: &World) -> Vec<Finding> {
-    let (client, about) = (World::unique(), ClientInfo::this_process(None));
+async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
+    let (client, about) = (Runtime::unique_id(), ClientInfo::this_process(None));
     let context =
         Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
     let quorum = Quorum::new(config, &context);

@@ -118,7 +118,7 @@ where
     let mut pending: FuturesUnordered<F> =
         quorum.members.iter().map(|member| read(Arc::clone(member))).collect();
     let (mut results, mut errors) = (Vec::new(), Vec::new());
-    while let Some(Some(reply)) = quorum.runtime.until(deadline, pending.next()).await {
+    while let Some(Some(reply)) = quorum.runtime.timeout_at(deadline, pending.next()).await {
         match reply {
             Ok(reply) => results.push(reply),
             Err(error) => errors.push(error),

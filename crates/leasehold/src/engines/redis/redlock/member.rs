@@ -54,7 +54,7 @@ impl Member {
             return error;
         }
         let named = Error::new(error.kind(), format!("{}: {text}", self.addr));
-        if error.outcome_unknown() { named.maybe_done() } else { named }
+        if error.outcome_unknown() { named.with_unknown_outcome() } else { named }
     }
 }
 

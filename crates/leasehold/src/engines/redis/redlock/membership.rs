@@ -75,7 +75,7 @@ pub(super) async fn maintain(quorum: Weak<Quorum>) {
         let next = refresh(&strong, REPLY_TIMEOUT).await;
         let (runtime, changed) = (strong.runtime.clone(), Arc::clone(&strong.members_changed));
         drop(strong);
-        runtime.until(runtime.now() + next, changed.notified()).await;
+        runtime.timeout_at(runtime.now() + next, changed.notified()).await;
     }
 }
 
@@ -113,7 +113,7 @@ where
 {
     let (mut deadline, start) = (Instant::FAR, quorum.runtime.now());
     loop {
-        let connected = quorum.runtime.until(deadline, connecting.next()).await;
+        let connected = quorum.runtime.timeout_at(deadline, connecting.next()).await;
         if let Some(Some(Err(fatal))) = &connected
             && fatal.kind() != ErrorKind::Unavailable
         {
@@ -195,7 +195,7 @@ fn update_members(
         let membership = match action {
             Action::Votes(record) => {
                 if let MemberState::Votes(floor) = record.state {
-                    quorum.ballots.locked().saw(quorum.runtime.now(), floor);
+                    quorum.ballots.locked().observe(quorum.runtime.now(), floor);
                 }
                 Ok(Arc::new(record))
             }
@@ -299,9 +299,9 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
     let mut pending: FuturesUnordered<_> =
         quorum.members.iter().enumerate().map(read_one).collect();
     let mut statuses: Vec<Option<Result<Status, Error>>> = (0..count).map(|_| None).collect();
-    while let Some(Some((i, status))) = runtime.until(deadline, pending.next()).await {
+    while let Some(Some((i, status))) = runtime.timeout_at(deadline, pending.next()).await {
         if let Ok(status) = &status {
-            quorum.ballots.locked().saw(runtime.now(), status.time_us);
+            quorum.ballots.locked().observe(runtime.now(), status.time_us);
         }
         statuses[i] = Some(status);
         let received = || statuses.iter().flatten().flatten();

@@ -25,17 +25,17 @@ use super::transport::config::{RedisOptions, Target};
 use super::transport::node::{IO_TIMEOUT, Node, NodeEvent};
 use super::transport::servers::Servers;
 use crate::engine::{
-    Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reach, Reply,
-    Request, map_error,
+    Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reach,
+    Reply, Request, map_error,
 };
 use crate::error::{Error, ErrorKind};
 use crate::url::CredentialSource;
-use crate::world::{CallerRuntime, Unpoisoned, World};
+use crate::world::{CallerRuntime, Runtime, Unpoisoned};
 use config::Config;
 use futures_util::future::join_all;
 use gate::Gate;
 use leasehold_core::quorum::{Ballots, majority};
-use leasehold_core::{ClaimId, Instant, ReqNo, ResourceName, Token, Want};
+use leasehold_core::{ClaimId, Instant, PermitRequest, ReqNo, ResourceName, Token};
 use leasehold_wire::{HoldState, Space};
 use member::Member;
 use rustc_hash::FxHashMap;
@@ -58,7 +58,7 @@ pub struct RedlockEngine {
 struct Quorum {
     members: Vec<Arc<Member>>,
     space: Space,
-    runtime: World,
+    runtime: Runtime,
     events: EventSender,
     max_ttl: Duration,
     ballots: Mutex<Ballots>,
@@ -106,11 +106,11 @@ impl RedlockEngine {
         context: Context,
     ) -> Result<Arc<RedlockEngine>, Error> {
         let options = RedisOptions::with_credentials(credentials);
-        let config = Config::parse_with(url, &options).map_err(|error| error.on(NAME))?;
+        let config = Config::parse_with(url, &options).map_err(|error| error.with_engine(NAME))?;
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
         let quorum = &engine.quorum;
-        membership::connect_all(quorum).await.map_err(|error| error.on(NAME))?;
+        membership::connect_all(quorum).await.map_err(|error| error.with_engine(NAME))?;
         if context.events.is_read_only() {
             return Ok(engine);
         }
@@ -153,23 +153,23 @@ impl Engine for RedlockEngine {
         }
     }
 
-    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         let (quorum, name) = (Arc::clone(&self.quorum), resource.clone());
         Box::pin(async move {
             inspect::inspect_lock(&quorum, resource, deadline)
                 .await
-                .map_err(|error| error.on(NAME).about(&name))
+                .map_err(|error| error.with_engine(NAME).with_resource(&name))
         })
     }
 
-    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         let quorum = Arc::clone(&self.quorum);
         Box::pin(async move {
-            inspect::list_locks(&quorum, deadline).await.map_err(|error| error.on(NAME))
+            inspect::list_locks(&quorum, deadline).await.map_err(|error| error.with_engine(NAME))
         })
     }
 
-    fn close(&self) -> Answer<()> {
+    fn close(&self) -> EngineFuture<()> {
         let quorum = Arc::clone(&self.quorum);
         quorum.closed.store(true, Ordering::Release);
         quorum
@@ -180,7 +180,8 @@ impl Engine for RedlockEngine {
             let cleanup =
                 join_all(quorum.members.iter().map(|member| registry::deregister(&member.locks)));
             // On a server that does not reply, this client's registry expires by itself.
-            let _ = quorum.runtime.until(quorum.runtime.now() + DISCONNECT_TIMEOUT, cleanup).await;
+            let _ =
+                quorum.runtime.timeout_at(quorum.runtime.now() + DISCONNECT_TIMEOUT, cleanup).await;
             quorum.close();
         });
         Box::pin(async move {
@@ -193,7 +194,7 @@ impl Engine for RedlockEngine {
 impl Quorum {
     fn send(self: &Arc<Quorum>, request: Request) -> Option<Reply> {
         if let Err(error) = self.validate(&request) {
-            return Some(request.refuse(error.on(NAME).about(&request.resource)));
+            return Some(request.refuse(error.with_engine(NAME).with_resource(&request.resource)));
         }
         match request.operation {
             Operation::Claim(options) => self.claim(request, options),
@@ -216,7 +217,8 @@ impl Quorum {
                 conflict.map_or(Ok(()), |i| Err(votes::name_conflict(&self.members[i].addr)))?;
             }
         }
-        if request.want != Want::ALL_OF_ONE && matches!(request.operation, Operation::Claim(_)) {
+        if request.want != PermitRequest::MUTEX && matches!(request.operation, Operation::Claim(_))
+        {
             return Err(Error::unsupported(
                 "redlock does not support semaphores or read-write locks",
             ));
@@ -242,14 +244,15 @@ impl Quorum {
     /// on the caller's runtime, with the connections that carry the request.
     fn spawn_handler(&self, awaited: bool, work: impl Future<Output = ()> + Send + 'static) {
         if awaited && CallerRuntime::current().is_some() {
-            World::spawn_beside(work)
+            Runtime::spawn_on_current(work)
         } else {
             self.runtime.spawn(work)
         }
     }
 
     fn reply(&self, request: &Request, reply: Reply) {
-        let reply = map_error(reply, |error| error.on(NAME).about(&request.resource));
+        let reply =
+            map_error(reply, |error| error.with_engine(NAME).with_resource(&request.resource));
         self.events.send(request.reply_event(reply));
     }
 
@@ -326,7 +329,7 @@ impl Quorum {
             errors.iter().find(is_common).map_or(ErrorKind::Unavailable, Error::kind),
             message,
         );
-        if errors.iter().any(Error::outcome_unknown) { error.maybe_done() } else { error }
+        if errors.iter().any(Error::outcome_unknown) { error.with_unknown_outcome() } else { error }
     }
 
     /// Records contention, so that this client's claims queue at the gate for a while.

@@ -153,7 +153,7 @@ impl Tally {
     async fn await_stragglers(&mut self, quorum: &Quorum) -> Result<ReleaseReply, Error> {
         let outcome = quorum
             .runtime
-            .until(quorum.runtime.now() + STRAGGLER_TIMEOUT, self.outcome(quorum, true))
+            .timeout_at(quorum.runtime.now() + STRAGGLER_TIMEOUT, self.outcome(quorum, true))
             .await
             .flatten();
         outcome.unwrap_or_else(|| {

@@ -78,7 +78,7 @@ impl Quorum {
             self.regain_vote(request, i).await;
         }
         while let Some(Some((i, reply))) =
-            self.runtime.until(request.deadline, replies.next()).await
+            self.runtime.timeout_at(request.deadline, replies.next()).await
         {
             if matches!(reply, Ok(WireReply::Int(0))) {
                 self.regain_vote(request, i).await;
@@ -97,7 +97,7 @@ impl Quorum {
         let (gate, mut gate_is_free, mut others_wait) =
             (self.gate_server(&request.resource), false, false);
         let mut deadline = request.deadline;
-        while let Some(Some((i, reply))) = self.runtime.until(deadline, replies.next()).await {
+        while let Some(Some((i, reply))) = self.runtime.timeout_at(deadline, replies.next()).await {
             match reply {
                 Ok(WireReply::Int(kind @ (1 | 2))) => {
                     renewed += 1;
@@ -121,7 +121,7 @@ impl Quorum {
             }
         }
         if renewed < self.majority() {
-            return Err(self.no_majority(&errors).maybe_done());
+            return Err(self.no_majority(&errors).with_unknown_outcome());
         }
         let others_wait = others_wait || !gate_is_free;
         if others_wait {

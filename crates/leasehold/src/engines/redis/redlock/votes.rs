@@ -89,7 +89,7 @@ impl Quorum {
         };
         let reply = sent.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
         if let Ok(VoteReply::TooLow(largest)) = reply {
-            self.ballots.locked().saw(self.runtime.now(), largest);
+            self.ballots.locked().observe(self.runtime.now(), largest);
         }
     }
 }
@@ -128,7 +128,7 @@ impl VoteRound {
                 vote
             }
             Ok(VoteReply::TooLow(largest)) => {
-                quorum.ballots.locked().saw(quorum.runtime.now(), largest);
+                quorum.ballots.locked().observe(quorum.runtime.now(), largest);
                 Vote::TooLow
             }
             Ok(VoteReply::Stale) => return Err(RoundError::Stale),
@@ -162,7 +162,7 @@ impl VoteRound {
 
     /// Explains why too few servers voted. The outcome is unknown, since some may have.
     pub(super) fn error(&self, quorum: &Quorum) -> Error {
-        quorum.no_majority(&self.errors).maybe_done()
+        quorum.no_majority(&self.errors).with_unknown_outcome()
     }
 
     /// Withdraws this round's votes, including those still in flight.

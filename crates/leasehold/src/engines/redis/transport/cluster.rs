@@ -11,7 +11,7 @@ use super::script::to_replies;
 use super::slots::SlotOwners;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -367,14 +367,15 @@ async fn first_up(
 }
 
 async fn query_node(
-    runtime: &World,
+    runtime: &Runtime,
     conn: &Connection,
     target: &Target,
 ) -> Result<SlotReport, Error> {
     let cluster = |name: &str| cmd("CLUSTER").arg(name).clone();
     let deadline = runtime.now() + IO_TIMEOUT;
-    let result =
-        runtime.until(deadline, conn.request(&[cluster("INFO"), cluster("SLOTS")], deadline)).await;
+    let result = runtime
+        .timeout_at(deadline, conn.request(&[cluster("INFO"), cluster("SLOTS")], deadline))
+        .await;
     let timed_out = || Error::unavailable(format!("{:?} did not answer in time", target.address));
     let mut results = to_replies(result.ok_or_else(timed_out)?)
         .map_err(|error| error.while_connecting(target))?;
@@ -407,7 +408,9 @@ async fn refresh_slots(weak: Weak<Cluster>) {
         };
         let runtime = cluster.client.runtime.clone();
         // Dropping the engine closes the cluster, which ends this wait.
-        runtime.until(runtime.now() + interval, cluster.client.topology_stale.notified()).await;
+        runtime
+            .timeout_at(runtime.now() + interval, cluster.client.topology_stale.notified())
+            .await;
         if let Ok(ranges) = cluster.read_slots().await
             && !cluster.closed.load(Ordering::Acquire)
         {

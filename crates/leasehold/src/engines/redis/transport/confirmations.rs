@@ -63,7 +63,7 @@ pub(crate) type OnConfirmed = Box<dyn FnOnce(Result<Reply, Error>) + Send>;
 
 impl Confirmations {
     fn fail_all(&self) {
-        let error = || Error::unavailable("the lock's server is gone").maybe_done();
+        let error = || Error::unavailable("the lock's server is gone").with_unknown_outcome();
         let waiting = mem::take(&mut *self.waiting.locked());
         waiting.into_iter().for_each(|(_, then)| then(Err(error())));
     }
@@ -110,14 +110,14 @@ impl Node {
             let conn = self.lazy_conn(ConnKind::Durability).await?;
             self.write_and_wait(&conn, &batch, deadline).await
         };
-        let confirmed = self.runtime.until(deadline + REPLY_MARGIN, confirmed).await;
+        let confirmed = self.runtime.timeout_at(deadline + REPLY_MARGIN, confirmed).await;
         let confirmed = confirmed.unwrap_or_else(|| {
             Err(Error::unavailable("the server did not confirm in time that the lock is durable"))
         });
         let results = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
         self.confirmations.is_lagging.store(results.iter().any(Result::is_err), Ordering::Relaxed);
         for (then, confirmed) in callbacks.into_iter().zip(results) {
-            then(confirmed.map_err(Error::maybe_done));
+            then(confirmed.map_err(Error::with_unknown_outcome));
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::socket::Socket;
 use crate::engine::changes::{NextChange, Subscribers};
-use crate::world::{Unpoisoned, World};
+use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use redis::{Cmd, Parser, PushInfo, PushKind, Value};
 use rustc_hash::FxHashSet;
@@ -46,14 +46,14 @@ pub(crate) type OnPush = Arc<dyn Fn(PushInfo) + Send + Sync>;
 /// Wakes the task that checks request deadlines.
 #[derive(Debug)]
 pub(crate) struct DeadlineWatch {
-    pub(crate) runtime: World,
+    pub(crate) runtime: Runtime,
     /// True while that task is checking deadlines.
     pub(crate) is_active: AtomicBool,
     pub(crate) wake: Notify,
 }
 
 impl DeadlineWatch {
-    pub(crate) fn new(runtime: World) -> Arc<DeadlineWatch> {
+    pub(crate) fn new(runtime: Runtime) -> Arc<DeadlineWatch> {
         Arc::new(DeadlineWatch { runtime, is_active: AtomicBool::new(false), wake: Notify::new() })
     }
 
@@ -169,7 +169,7 @@ impl Connection {
             completed: VecDeque::new(),
             yielded: false,
         };
-        World::spawn_beside(task.run());
+        Runtime::spawn_on_current(task.run());
         Arc::new(Connection(shared))
     }
 
@@ -576,8 +576,8 @@ mod tests {
         [get]
     }
 
-    fn open(socket: Box<dyn Socket>, shared_socket: bool) -> (Arc<Connection>, World) {
-        let runtime = World::with_thread("connection").unwrap();
+    fn open(socket: Box<dyn Socket>, shared_socket: bool) -> (Arc<Connection>, Runtime) {
+        let runtime = Runtime::with_thread("connection").unwrap();
         (
             Connection::new(
                 socket,
@@ -701,7 +701,7 @@ mod tests {
     async fn message_goes_to_callback_but_subscribe_is_reply() {
         let (client, mut server) = duplex(1024);
         let (sender, messages) = mpsc::channel();
-        let runtime = World::with_thread("connection").unwrap();
+        let runtime = Runtime::with_thread("connection").unwrap();
         let on_push = Arc::new(move |push: PushInfo| sender.send(push.data).unwrap());
         let connection =
             Connection::new(Box::new(client), DeadlineWatch::new(runtime), true, on_push);

@@ -91,7 +91,8 @@ impl CommandError {
             }
             CommandError::NotSent => Error::unavailable("the request could not be sent"),
             CommandError::Unknown => {
-                Error::unavailable("the connection ended before the reply arrived").maybe_done()
+                Error::unavailable("the connection ended before the reply arrived")
+                    .with_unknown_outcome()
             }
             CommandError::Malformed(malformed) => {
                 Error::unexpected_reply("the server's reply has an unknown format")
@@ -199,7 +200,7 @@ fn rejection_error(code: &str, detail: &str, (name, space): (&'static str, &Spac
         }
         // The script may already have written something.
         "ERR" if detail.contains("non local key") => {
-            unavailable("a key of the lock was on another node").maybe_done()
+            unavailable("a key of the lock was on another node").with_unknown_outcome()
         }
         "ERR" if detail.contains("not an integer") => {
             Error::config("the token counter's key is in use by something else")

@@ -8,7 +8,7 @@ use super::script::{eval_cmd, to_replies};
 use super::{shards, socket};
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::World;
+use crate::world::Runtime;
 use leasehold_core::Instant;
 use leasehold_wire::{ALL, Call, Reply, counter, probe, raise, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};
@@ -120,7 +120,7 @@ async fn resolve(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
 }
 
 /// Returns the first successful attempt. An unresponsive address does not hold up the next.
-async fn first_ok<T, F>(runtime: &World, attempts: Vec<F>) -> Result<T, Error>
+async fn first_ok<T, F>(runtime: &Runtime, attempts: Vec<F>) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
@@ -151,7 +151,7 @@ fn message_payload(push: PushInfo) -> Option<Vec<u8>> {
 struct Handshaker<'a> {
     target: &'a Target,
     connection: &'a Arc<Connection>,
-    runtime: &'a World,
+    runtime: &'a Runtime,
     deadline: Instant,
 }
 

@@ -11,7 +11,7 @@ use super::handshake::{self, Handshake};
 use super::sentinel;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::{CallerRuntime, Unpoisoned, World};
+use crate::world::{CallerRuntime, Runtime, Unpoisoned};
 use futures_util::future::{Either, abortable, select};
 use leasehold_core::Instant;
 use redis::cmd;
@@ -50,7 +50,7 @@ pub(crate) struct Subscriber {
 /// The client state that all its nodes share.
 #[derive(Clone)]
 pub(crate) struct ClientContext {
-    pub(crate) runtime: World,
+    pub(crate) runtime: Runtime,
     pub(crate) subscriber: Subscriber,
     /// The runtime that connected, if there was one.
     pub(crate) caller_runtime: Option<CallerRuntime>,
@@ -62,7 +62,7 @@ pub(crate) struct ClientContext {
 
 pub(crate) struct Node {
     pub(crate) target: Target,
-    pub(crate) runtime: World,
+    pub(crate) runtime: Runtime,
     subscriber: Subscriber,
     caller_runtime: Option<CallerRuntime>,
     has_connected: Arc<AtomicBool>,
@@ -350,7 +350,7 @@ impl Node {
         let deadline = started + IO_TIMEOUT + self.links.locked().handshake_duration;
         let (opening, handle) = abortable(opening);
         let mut task = caller.spawn_with_output(opening);
-        match self.runtime.until(deadline, &mut task).await {
+        match self.runtime.timeout_at(deadline, &mut task).await {
             Some(Ok(Ok(opened))) => opened.map_err(ConnectFailure::Error),
             Some(_) => Err(ConnectFailure::RuntimeEnded),
             None => {

@@ -237,7 +237,7 @@ fn has_port(host: &str) -> bool {
 pub(crate) async fn follow(node: Weak<Node>, sentinels: Arc<Sentinels>, watch: Arc<DeadlineWatch>) {
     let runtime = watch.runtime.clone();
     loop {
-        runtime.until(runtime.now() + POLL_INTERVAL, sentinels.announced.notified()).await;
+        runtime.timeout_at(runtime.now() + POLL_INTERVAL, sentinels.announced.notified()).await;
         if node.upgrade().is_none_or(|node| node.is_closed()) {
             return;
         }

@@ -4,7 +4,7 @@ use crate::engines::sqlite::file::with_suffix;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
 use crate::finding::Finding;
 use crate::finding::text;
-use crate::world::World;
+use crate::world::Runtime;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use std::fs::File;
@@ -17,7 +17,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs all content checks, or none if the file does not exist yet.
-pub(super) fn check_all(path: &Path, world: &World) -> Vec<Finding> {
+pub(super) fn check_all(path: &Path, world: &Runtime) -> Vec<Finding> {
     let Ok(path) = crate::world::system::files::canonical(path) else { return Vec::new() };
     // Opening anything but a regular file, such as a pipe, could wait forever.
     if !path.is_file() {
@@ -120,7 +120,7 @@ fn check_wal(path: &Path) -> Finding {
 }
 
 /// Checks every page, with a timeout. Changes nothing.
-fn check_integrity(path: &Path, world: &World) -> Finding {
+fn check_integrity(path: &Path, world: &Runtime) -> Finding {
     let id = "sqlite.integrity";
     let started = world.now();
     let backup = quoted(&with_suffix(path, ".damaged"));
@@ -162,7 +162,7 @@ fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
     let handle = db.get_interrupt_handle();
     let (done_tx, done_rx) = channel::<()>();
     // If no thread can be started, the check runs without a timeout.
-    let _ = World::thread("leasehold-doctor", move || {
+    let _ = Runtime::thread("leasehold-doctor", move || {
         if done_rx.recv_timeout(QUICK_CHECK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             handle.interrupt();
         }
@@ -198,7 +198,7 @@ fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
 }
 
 /// Begins a transaction, and rolls it back. Skipped where no other process can delay it.
-fn check_transaction(path: &Path, world: &World) -> Option<Finding> {
+fn check_transaction(path: &Path, world: &Runtime) -> Option<Finding> {
     let id = "sqlite.transaction";
     if !with_suffix(path, "-wal").exists() {
         return None;

@@ -11,7 +11,7 @@ use super::store::unknown_boot_error;
 use super::worker::NAME;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::{World, boot_id};
+use crate::world::{Runtime, boot_id};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -23,8 +23,8 @@ const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// `Config` for an invalid URL, `Permission` if the file cannot be inspected, `Unavailable` if its
 /// file system does not respond, `Unsupported` if this host cannot have such locks.
-pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    let config = Config::parse(url).map_err(|error| error.on(NAME))?;
+pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>, Error> {
+    let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
     let path = config.path.display().to_string();
     let (url, world) = (url.to_owned(), world.clone());
     let checked = run_with_timeout(DIAGNOSE_TIMEOUT, move || {
@@ -37,7 +37,10 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
         let secs = DIAGNOSE_TIMEOUT.as_secs();
         Error::unavailable(format!("the file system of {path} did not answer within {secs} s"))
     };
-    checked.await.unwrap_or_else(|| Err(timeout_error())).map_err(|error: Error| error.on(NAME))
+    checked
+        .await
+        .unwrap_or_else(|| Err(timeout_error()))
+        .map_err(|error: Error| error.with_engine(NAME))
 }
 
 /// Runs `work` on its own thread. Returns `None` after `timeout`, and leaves the thread running.
@@ -46,8 +49,8 @@ async fn run_with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let (sender, outcome) = oneshot::channel();
-    World::thread("leasehold-doctor", move || drop(sender.send(work()))).ok()?;
-    World::within(timeout, outcome).await?.ok()
+    Runtime::thread("leasehold-doctor", move || drop(sender.send(work()))).ok()?;
+    Runtime::timeout(timeout, outcome).await?.ok()
 }
 
 #[cfg(test)]

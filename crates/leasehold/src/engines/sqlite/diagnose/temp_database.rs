@@ -7,7 +7,7 @@ use crate::engines::sqlite::config::Config;
 use crate::engines::sqlite::file::io_error;
 use crate::error::Error;
 use crate::url::{Scheme, Url};
-use crate::world::World;
+use crate::world::Runtime;
 use crate::world::system::files::create_directory;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::fs;
@@ -36,7 +36,7 @@ impl TempDatabase {
         if config.path.exists() {
             return Ok(None);
         }
-        let name = format!("leasehold-doctor-{:016x}", World::unique());
+        let name = format!("leasehold-doctor-{:016x}", Runtime::unique_id());
         let directory = nearest_existing_dir(&config.path).join(name);
         create_directory(&directory).map_err(|error| io_error(error, &directory))?;
         let file = directory.join("locks.db");
