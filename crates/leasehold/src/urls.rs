@@ -87,7 +87,7 @@ mod tests {
         ("postgresql://h/app?encoding=unicode&pool=5&prepared_statements=false", Ok("h:5432/app")),
         ("postgres://app:pw@h/app?pool_max_conns=10", Ok("h:5432/app")),
         ("postgres://app:pw@h/app?ssl=true", Ok("h:5432/app")),
-        ("postgres://app:pw@h/app?ssl=prefer", Err("the option ssl is on or off")),
+        ("postgres://app:pw@h/app?ssl=prefer", Err("expected on or off")),
         ("postgres://app:pw@h/app?SSLMode=Require", Ok("h:5432/app")),
         ("postgres://app:p@s/s@h/app", Ok("h:5432/app")),
         ("postgresql+psycopg://u:p@/app?host=a:1&host=b:2", Ok("a:1/app, b:2/app")),
@@ -98,12 +98,9 @@ mod tests {
         ),
         ("postgres://app:pw@h/app?currentSchema=x", Err("the option \"currentSchema\"")),
         ("postgres://app:pw@h/app?sslmode=prefer", Ok("h:5432/app")),
-        ("postgres://app:pw@h/app?port=abc", Err("the option port of the URL")),
-        ("postgres://app:pw@h/app?hostaddr=abc", Err("the option hostaddr of the URL")),
-        (
-            "postgres://app:pw@h/app?connect_timeout=5s",
-            Err("the option connect_timeout of the URL"),
-        ),
+        ("postgres://app:pw@h/app?port=abc", Err("invalid port")),
+        ("postgres://app:pw@h/app?hostaddr=abc", Err("invalid hostaddr")),
+        ("postgres://app:pw@h/app?connect_timeout=5s", Err("invalid connect_timeout")),
         ("jdbc:postgresql://h/app?user=app&password=pw&currentSchema=x", Ok("h:5432/app")),
         ("jdbc:mysql://h/app?user=app&password=pw&useSSL=false", Ok("h:3306/app")),
         ("jdbc:sqlserver://h;password=pw", Err("this JDBC URL is not supported")),
@@ -227,13 +224,44 @@ mod tests {
         ("kubernetes://my_space", Err("kubernetes://NAMESPACE")),
     ];
 
-    #[test]
-    fn third_party_urls_resolve_or_explain_the_error() {
+    fn resolve(url: &str) -> Result<String, String> {
         let world = Runtime::with_thread("urls").unwrap();
         let (client_info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
         let context = Context { world, client: 1, about: client_info, events };
+        destination(url, &context).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn invalid_option_value_is_shown_unless_secret() {
+        let long = format!("sqlite:/a?fs={}", "é".repeat(41));
+        let truncated = format!(r#"fs "{}…": expected any"#, "é".repeat(40));
+        for (url, expected) in [
+            ("mysql://u:QQ@h/d?sslaccept=foo", r#"sslaccept "foo": expected strict"#),
+            ("jdbc:mysql://h/d?useSSL=ture", r#"useSSL "ture": expected true or false"#),
+            ("postgres://h/d?sslmode=Foo", r#"sslmode "Foo": expected disable, prefer"#),
+            ("redis://:QQ@h?db=x", r#"database "x": expected a number"#),
+            ("redlock://a,b,c?max_ttl=5", r#"max_ttl "5": expected 400ms to 24h"#),
+            ("etcd://h?tls=%1B%0A", r#"tls "\u{1b}\n": expected on or off"#),
+            ("zookeeper://h?tls=%FF", r#"tls "%FF": expected UTF-8"#),
+            ("s3://b?endpoint=ftp://h", r#"endpoint "ftp://h": expected https://"#),
+            ("k8s://n?lease_names=x", r#"lease_names "x": expected literal or hashed"#),
+            (&*long, &*truncated),
+            ("s3://b?endpoint=ftp://key:QQ@h", r#"endpoint "…""#),
+            ("postgres://u:a@b?port=QQ&dbname=QQ@h/d", r#"port "…""#),
+            ("postgres://h/d?sslmode=require?password=QQ", r#"sslmode "…""#),
+            ("jdbc:mysql://h/d?password=a&useSSL=QQ", r#"useSSL "…""#),
+            ("redis://u:a@b?db=QQ@h", r#"database "…""#),
+        ] {
+            let message = resolve(url).unwrap_err();
+            assert!(message.contains(&format!("invalid {expected}")), "{url}: {message}");
+            assert!(!message.contains("QQ"), "{url}: {message}");
+        }
+    }
+
+    #[test]
+    fn third_party_urls_resolve_or_explain_the_error() {
         for (url, expected) in DATABASE_URLS.iter().chain(OTHER_URLS) {
-            let found = destination(url, &context).map_err(|error| error.to_string());
+            let found = resolve(url);
             match (&found, expected) {
                 (Ok(actual), Ok(expected)) => assert_eq!(actual, expected, "{url}"),
                 (Err(message), Err(fragment)) => {

@@ -60,7 +60,7 @@ fn outage_message(store: &str, error: &Error) -> String {
         (false, None) if is_disconnected => {
             format!("{store} does not answer, still trying: {error:?}")
         }
-        _ => format!("{store} does not serve, still trying: {error:?}"),
+        _ => format!("{store} is unavailable, still trying: {error:?}"),
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
             .map(|error| outage_message("Redis at h:1", &error));
 
         let unreachable = "Redis at h:1 does not answer, still trying";
-        let unavailable = "Redis at h:1 does not serve, still trying";
+        let unavailable = "Redis at h:1 is unavailable, still trying";
         assert_eq!(messages[0], unreachable);
         assert_eq!(messages[1], format!("{unreachable}: connection refused"));
         assert_eq!(messages[2], format!("{unavailable}: redis: the server is loading its data"));
@@ -93,6 +93,6 @@ mod tests {
             format!("{unavailable}: mysql: its read_only is on: Column 'a' cannot be null")
         );
         let sts = Error::unavailable("no credentials from sts: no connection to sts");
-        assert!(outage_message("the bucket b", &sts).contains("does not serve"));
+        assert!(outage_message("the bucket b", &sts).contains("is unavailable, still trying"));
     }
 }

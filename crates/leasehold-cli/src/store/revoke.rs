@@ -48,14 +48,14 @@ pub async fn revoke_holds(client: &Client, name: &str, immediately: bool) -> Res
     Ok(holds)
 }
 
-/// Describes the result in a sentence, unless the key is foreign.
+/// Describes the result, unless the key is foreign. Scripts parse these words: do not change them.
 pub fn revoked_text(outcome: RevokeOutcome, immediately: bool) -> &'static str {
     match outcome {
         RevokeOutcome { holds: 0, .. } => "nobody holds it",
         RevokeOutcome { was_in_cooldown: true, .. } => {
-            "revoked; the --min-hold cooldown is cancelled, and others may hold it now"
+            "revoked; --min-hold had closed it, and others may hold it now"
         }
         _ if immediately => "revoked; others may hold it now",
-        _ => "revoked; free when its holder releases it, or its lease expires",
+        _ => "revoked; free when its holder lets go, or its lease ends",
     }
 }

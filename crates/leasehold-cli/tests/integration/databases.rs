@@ -48,7 +48,10 @@ fn mysqldump_is_reported_and_blocks_only_its_database() {
         Some(dir.read("holder.err")).filter(|stderr| stderr.contains("still trying"))
     });
     // On a slow machine, the request may time out before the server reports the table lock.
-    assert!(stderr.contains("mysqldump") == stderr.contains("does not serve"), "{stderr}");
+    assert!(
+        stderr.contains("mysqldump") == stderr.contains("is unavailable, still trying"),
+        "{stderr}"
+    );
     wait_for("the cause", || {
         let stderr =
             err(&dir.output(&["run", "b", "--url", &shared_url, "--wait", "0s", "--", "true"]));

@@ -47,7 +47,7 @@ fn unwritable_home_fails_without_waiting() {
     {
         let output = run_bash(&dir, &script);
         let message =
-            "/.local/state/leasehold cannot be created: set HOME, XDG_STATE_HOME or a url";
+            "/.local/state/leasehold cannot be created: set HOME, XDG_STATE_HOME or a URL";
         assert_eq!(out(&output), expected, "{output:?}");
         assert!(err(&output).contains(&format!("{home}{message}")), "{output:?}");
     }
@@ -81,7 +81,7 @@ fn without_proc_run_works_on_redis_but_not_on_sqlite() {
 
     let rejected = run("");
     assert_eq!(code(&rejected), 64, "{rejected:?}");
-    assert!(err(&rejected).contains("on Linux it does in /proc"), "{rejected:?}");
+    assert!(err(&rejected).contains("on Linux, /proc must be mounted"), "{rejected:?}");
 }
 
 /// Runs `leasehold` in a mount namespace in which `folder` is empty.
@@ -95,7 +95,7 @@ fn without_proc_doctor_reports_sqlite_as_unusable() {
     let output = run_without("/proc", &TestDir::new(), "doctor 2>&1");
 
     assert_ne!(code(&output), 0, "{output:?}");
-    assert!(out(&output).contains("on Linux it does in /proc"), "{output:?}");
+    assert!(out(&output).contains("on Linux, /proc must be mounted"), "{output:?}");
 }
 
 #[test]

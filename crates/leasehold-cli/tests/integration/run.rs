@@ -237,7 +237,7 @@ fn revoked_hold_terminates_command() {
     let output = dir.output(&["release", "a", "--force"]);
     assert_eq!(
         (code(&output), out(&output).as_str()),
-        (0, "revoked; free when its holder releases it, or its lease expires\n")
+        (0, "revoked; free when its holder lets go, or its lease ends\n")
     );
     assert_eq!(run.wait().code(), Some(70));
     assert!(dir.read("run.err").contains("an operator revoked it"), "{}", dir.read("run.err"));
@@ -424,7 +424,7 @@ fn dangling_symlink_as_database_is_rejected() {
     let output =
         dir.leasehold(&["run", "a", "--", "true"]).env("LEASEHOLD_URL", link).output().unwrap();
     assert_eq!(code(&output), 64, "{output:?}");
-    assert!(err(&output).contains("a link that leads nowhere"), "{output:?}");
+    assert!(err(&output).contains("a broken symbolic link"), "{output:?}");
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn check_commands(url: &str) {
     let job = ["run", "cron", "--wait", "0s", "--min-hold", "1m", "--", "true"];
     assert_eq!((cli.run(&job).0, cli.run(&job).0), (0, 75), "the lock is in cooldown");
     let (code, stdout) = cli.run(&["release", "cron", "--force"]);
-    assert!(code == 0 && stdout.contains("cooldown is cancelled"), "{stdout}");
+    assert!(code == 0 && stdout.contains("had closed it"), "{stdout}");
     assert_eq!(cli.run(&job).0, 0, "the cooldown was cancelled");
     let doctor = cli.leasehold(&["doctor", "--verbose"]);
     let text = String::from_utf8(doctor.stdout).unwrap();

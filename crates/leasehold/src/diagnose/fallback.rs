@@ -84,7 +84,7 @@ async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
     Some(
         Finding::danger(
             "fallback.clients",
-            "some clients do without the fallback",
+            "some clients do not use the fallback",
             shared.join(", "),
         )
         .means("They do not exclude the clients that have it.")

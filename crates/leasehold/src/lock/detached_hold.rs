@@ -82,7 +82,7 @@ impl DetachedHold {
         resumed: ResumedHold,
     ) -> Result<Option<Guard>, Error> {
         if self.session.driver().has_claim(self.claim) {
-            let message = "this client has resumed that hold already";
+            let message = "this client has already resumed that hold";
             return Err(Error::config(message).with_resource(&self.resource));
         }
         spec.resumed = Some(resumed);

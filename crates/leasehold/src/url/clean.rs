@@ -59,7 +59,7 @@ fn normalize(url: &str) -> Result<String, Error> {
     let ends_with_quote = url.ends_with(quotes) && !url.contains(char::is_whitespace);
     if url.starts_with(quotes) || ends_with_quote || url.contains("=\"") {
         return Err(Error::config(
-            "the URL of the store is in quotes: leave them out, since secrets, the --env-file of docker and the set of cmd keep them",
+            "the URL of the store is in quotes: remove them (secrets, Docker's --env-file and cmd's set keep quotes as part of the value)",
         ));
     }
     let url = url.replace(['\t', '\n', '\r'], "");
@@ -110,21 +110,21 @@ fn advice_for_non_url(text: &str) -> Option<&'static str> {
             Some("the URL of the store is a command: write only the URL, from its scheme on")
         }
         "data" | "dbname" | "host" | "hostaddr" | "server" | "user" if text.contains('=') => Some(
-            "the store is named by a URL: write postgres://USER:PASSWORD@HOST:PORT/DATABASE or mysql://",
+            "the store must be given as a URL: write postgres://USER:PASSWORD@HOST:PORT/DATABASE or mysql://",
         ),
         "export" if text.contains("://") => {
             Some("the URL of the store is a command: write only the URL, from its scheme on")
         }
         _ if first.len() < text.len() && is_variable(first) && text.contains("://") => Some(
-            "the URL of the store begins with the name of a variable: leave it out, with its =",
+            "the URL of the store begins with the name of a variable: remove the name and its =",
         ),
         _ if text.contains("@tcp(") && !text.contains("://") => Some(
-            "the store is named by a URL: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, without tcp()",
+            "the store must be given as a URL: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, without tcp()",
         ),
         // The format of StackExchange.Redis. The port rules out a file path, which may contain
         // anything.
         _ if text.contains(",password=") && has_port() == Some(true) => Some(
-            "the store is named by a URL: write rediss://:PASSWORD@HOST:PORT, or redis:// without TLS",
+            "the store must be given as a URL: write rediss://:PASSWORD@HOST:PORT, or redis:// without TLS",
         ),
         _ => None,
     }
@@ -193,7 +193,7 @@ fn strip_foreign_options(scheme: &str, rest: &str) -> Result<String, Error> {
     if options.split('&').any(|option| option.contains('@') && !is_login(option)) {
         return Ok(rest.to_owned());
     }
-    options.split('&').try_for_each(check_dropped_option)?;
+    options.split('&').try_for_each(|option| check_dropped_option(options, option))?;
     let is_insecure = is_redis_with_tls(scheme) && has_insecure_mark(options);
     let may_have_tls = is_redis_with_tls(scheme)
         || !["red", "sqlite", "memory"].iter().any(|plain| scheme.starts_with(plain));

@@ -1,11 +1,11 @@
 //! Converts the connection strings of applications to URLs: JDBC, libpq and Go's MySQL driver.
 //!
-//! Errors never repeat the text, since it may hold a password.
+//! Errors never repeat the whole text, since it may hold a password.
 
 use super::known::is_known_option;
 use super::opt_out::{PREFER_TLS, parse_bool};
 use super::parse::{Url, is_same_option};
-use super::redact::with_options;
+use super::redact::{invalid_option, with_options};
 use super::scheme::Scheme;
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -86,8 +86,9 @@ fn translate_options(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Erro
         all().any(|option| has_name(option, name) && parse_switch(option) == Some(value))
     };
     for name in ["useSSL", "requireSSL", "verifyServerCertificate"] {
-        if all().any(|option| has_name(option, name) && parse_switch(option).is_none()) {
-            return Err(Error::config(format!("invalid option {name}: expected true or false")));
+        let invalid = all().find(|option| has_name(option, name) && parse_switch(option).is_none());
+        if let Some((_, value)) = invalid.and_then(|option| option.split_once('=')) {
+            return Err(invalid_option(options, name, value, "true or false"));
         }
     }
     let has_mode =
@@ -294,7 +295,7 @@ fn reject_address_from_env(
     ] {
         if !is_given && env(name).is_some_and(|it| !it.is_empty() && it != default) {
             return Err(Error::config(format!(
-                "{name} is set, but never selects the place of locks: add {keyword}= to the connection string"
+                "{name} is set, but is not used to select the store: add {keyword}= to the connection string"
             )));
         }
     }

@@ -20,5 +20,5 @@ pub use parse::Url;
 #[cfg(feature = "sqlite")]
 pub(crate) use parse::from_drive;
 pub(crate) use parse::is_same_option;
-pub(crate) use redact::with_options;
+pub(crate) use redact::{invalid_option, with_options};
 pub use scheme::Scheme;

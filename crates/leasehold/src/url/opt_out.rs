@@ -1,6 +1,7 @@
 //! The options by which a user turns off the verification of a server's certificate.
 
 use super::parse::{Url, is_same_option};
+use super::redact::invalid_option;
 use super::scheme::Scheme;
 use crate::error::Error;
 use crate::net::Verify;
@@ -68,9 +69,9 @@ pub(super) fn parse_bool(value: &str) -> Option<bool> {
 
 /// Rejects a security option of other clients that would otherwise be dropped: one with an unknown
 /// value, and a demand for GSSAPI encryption.
-pub(super) fn check_dropped_option(option: &str) -> Result<(), Error> {
-    let (name, value) = option.split_once('=').unwrap_or((option, ""));
-    let value = value.split('#').next().unwrap_or_default().to_ascii_lowercase();
+pub(super) fn check_dropped_option(query: &str, option: &str) -> Result<(), Error> {
+    let (name, given) = option.split_once('=').unwrap_or((option, ""));
+    let value = given.split('#').next().unwrap_or_default().to_ascii_lowercase();
     let expected = if is_same_option(name, "gssencmode") {
         let remedy =
             "disable or prefer, since GSSAPI encryption is not supported; use sslmode=verify-full";
@@ -83,8 +84,7 @@ pub(super) fn check_dropped_option(option: &str) -> Result<(), Error> {
     } else {
         Some("true or false")
     };
-    expected
-        .map_or(Ok(()), |it| Err(Error::config(format!("invalid option {name}: expected {it}"))))
+    expected.map_or(Ok(()), |it| Err(invalid_option(query, name, given, it)))
 }
 
 /// Returns what is still verified if `NAME=VALUE` is an opt-out.

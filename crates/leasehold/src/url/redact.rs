@@ -2,7 +2,10 @@
 
 use super::parse::Url;
 use super::scheme::Scheme;
+use crate::error::Error;
 use std::fmt;
+
+const MAX_SHOWN_VALUE_CHARS: usize = 40;
 
 impl Url<'_> {
     /// Returns the URL for display: `…` replaces the login, and options with a user or a password
@@ -73,6 +76,19 @@ impl Url<'_> {
 /// Appends options to a URL that has none.
 pub(crate) fn with_options(base: &str, options: &[&str]) -> String {
     if options.is_empty() { base.to_owned() } else { format!("{base}?{}", options.join("&")) }
+}
+
+/// Returns the error for an invalid option value. `url` is the URL, or its query. The value is
+/// replaced by `…` if it may contain a secret, or be the rest of an unescaped password.
+pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str) -> Error {
+    let tail = url.split_once("://").map_or(url, |(_, tail)| tail).to_ascii_lowercase();
+    let may_be_secret = value.replace("://", "").contains(['@', '=', ':'])
+        || tail.rsplit_once('@').is_some_and(|(login, _)| login.contains(['/', '?', '#', '&']))
+        || tail.split_once("password=").is_some_and(|(_, rest)| rest.contains('&'));
+    let length = if may_be_secret { 0 } else { MAX_SHOWN_VALUE_CHARS };
+    let mut shown: String = value.chars().take(length).collect();
+    shown.extend((shown.len() < value.len()).then_some('…'));
+    Error::config(format!("invalid {name} {shown:?}: expected {expected}"))
 }
 
 impl fmt::Debug for Url<'_> {

@@ -3,6 +3,7 @@
 use super::clean::clean_url;
 use super::opt_out::{is_legacy_dropped, is_prefer_tls, parse_demand, parse_opt_out};
 use super::parse::{Url, is_same_option};
+use super::redact::invalid_option;
 use crate::error::Error;
 use crate::net::Verify;
 use percent_encoding::percent_decode_str;
@@ -12,6 +13,8 @@ use std::net::Ipv6Addr;
 /// The parts of a URL. All but the options are still encoded.
 #[derive(Default)]
 pub(crate) struct StoreUrl {
+    /// The whole URL, which may contain a password.
+    text: String,
     scheme: String,
     /// The user and the password.
     login: Option<(String, Option<String>)>,
@@ -41,9 +44,10 @@ impl StoreUrl {
     /// # Errors
     /// Config, for an option that is given twice or is not UTF-8.
     pub(crate) fn parse(url: &str, supported: &[&str]) -> Result<StoreUrl, Error> {
-        let url = clean_url(url)?;
-        let url = Url::parse_with_options(&url, supported);
+        let text = clean_url(url)?;
+        let url = Url::parse_with_options(&text, supported);
         let mut parsed = StoreUrl {
+            text: text.clone(),
             scheme: url.scheme_name().to_owned(),
             login: url.user_and_password().map(|(user, it)| (user.into(), it.map(Into::into))),
             verify: url.opt_out().map_or(Verify::All, |(verify, _)| verify),
@@ -75,9 +79,7 @@ impl StoreUrl {
                 parsed.unknown.push(option.to_owned());
                 continue;
             };
-            let value = decode(value).ok_or_else(|| {
-                Error::config(format!("the option {name} of the URL is not UTF-8"))
-            })?;
+            let value = decode(value).ok_or_else(|| invalid_option(&text, name, value, "UTF-8"))?;
             match parsed.options.get_mut(name) {
                 // This is how SQLAlchemy lists several hosts.
                 Some(hosts) if name == "host" => *hosts = format!("{hosts},{value}"),
@@ -136,10 +138,13 @@ impl StoreUrl {
             Some(
                 "on" | "true" | "1" | "require" | "verify-full" | "{\"rejectunauthorized\":true}",
             ) => Ok(true),
-            Some(_) => Err(Error::config(format!(
-                "the option {name} is on or off: ?ca=FILE names the CA of the server's certificate"
-            ))),
+            Some(_) => Err(self.invalid(name, "on or off; to name a CA, use ?ca=FILE")),
         }
+    }
+
+    /// Returns the error for an invalid value of the option `name`.
+    pub(crate) fn invalid(&self, name: &str, expected: &str) -> Error {
+        invalid_option(&self.text, name, self.get(name).unwrap_or_default(), expected)
     }
 
     /// True if the scheme or an option says whether to use TLS.
@@ -186,7 +191,7 @@ pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
             "the URL has an option without a name: write ? and & of a password as %3F and %26",
         );
     }
-    Error::config(format!("the option {name:?} of the URL is not known; known are {known}"))
+    Error::config(format!("the option {name:?} of the URL is unknown; valid ones are {known}"))
 }
 
 /// Splits `HOST:PORT` or `[HOST]:PORT`. `None` for anything else, which may be a part of a password
@@ -232,7 +237,7 @@ mod tests {
             (Some("a b"), Some("x"), None)
         );
         let message = unknown_option(&url.unknown[0], "schema").to_string();
-        assert_eq!(message, "the option \"nope\" of the URL is not known; known are schema");
+        assert_eq!(message, "the option \"nope\" of the URL is unknown; valid ones are schema");
         assert!(StoreUrl::parse("postgres://h?ca=1&ca=2", &["ca"]).is_err());
     }
 
@@ -260,7 +265,7 @@ mod tests {
         assert!(!wants("ssl=false").unwrap() && !wants("tls=off").unwrap());
         assert!(wants("tls=skip-verify").unwrap());
         assert!(wants("ssl={\"rejectUnauthorized\":false}").unwrap());
-        assert!(wants("ssl=prefer").unwrap_err().to_string().contains("is on or off"));
+        assert!(wants("ssl=prefer").unwrap_err().to_string().contains("expected on or off"));
     }
 
     #[test]

@@ -82,9 +82,10 @@ async fn shutdown_leaves_no_etcd_lease_behind() {
 
 #[tokio::test]
 async fn options_that_would_expose_password_are_rejected() {
-    for (options, reason) in
-        [("tls=preferred", "tls is on or off"), ("ca=/nowhere", "ca needs TLS: write etcd+tls://")]
-    {
+    for (options, reason) in [
+        ("tls=preferred", "expected on or off"),
+        ("ca=/nowhere", "ca needs TLS: write etcd+tls://"),
+    ] {
         let (kind, message) = open_error(&format!("etcd://u:hunter2@127.0.0.1:1?{options}")).await;
         assert!(
             kind == ErrorKind::Config && message.contains(reason) && !message.contains("hunter2"),

@@ -364,7 +364,9 @@ async fn incompatible_stores_are_rejected() {
     let msg = rejection(&redis.url(), "memory:").await;
     assert_eq!(msg, "memory cannot stand in for redis: other hosts do not share it");
     assert!(
-        rejection("postgres://h/db", "postgres://h/db").await.contains("a fallback is for redis")
+        rejection("postgres://h/db", "postgres://h/db")
+            .await
+            .contains("only Redis supports a fallback")
     );
     let directory = tempfile::tempdir().unwrap();
     let msg =

@@ -112,7 +112,7 @@ async fn kubeconfig_works_like_kubectl_or_fails_with_remedy() {
 
     let untrusted = "certificate-authority: other.crt, tls-server-name: api.internal";
     for (cluster, user, kind, expected) in [
-        (TRUSTED, "token: admin, as: nobody", ErrorKind::Permission, "may not do that"),
+        (TRUSTED, "token: admin, as: nobody", ErrorKind::Permission, "lacks permissions on leases"),
         (untrusted, "token: admin", ErrorKind::Config, "set certificate-authority"),
         ("certificate-authority: ca.crt", "token: admin", ErrorKind::Config, "set tls-server-name"),
         (

@@ -86,7 +86,8 @@ async fn statement_binlog_error_names_the_remedy() {
 
 #[tokio::test]
 async fn options_that_would_expose_password_are_rejected() {
-    for (options, reason) in [("tls=maybe", "tls is on or off"), ("ca=/nowhere", "ca needs TLS")] {
+    for (options, reason) in [("tls=maybe", "expected on or off"), ("ca=/nowhere", "ca needs TLS")]
+    {
         let (kind, message) =
             open_error(&format!("mysql://u:hunter2@127.0.0.1:1/app?{options}")).await;
         assert!(

@@ -315,7 +315,7 @@ async fn etcd_verifies_tls_server() {
     check_verification(&format!("etcd+tls://localhost:{port}?ca={ca}")).await;
 
     let (_, message) = open_error(&format!("etcd+tls://127.0.0.1:{}?ca={ca}", server.port())).await;
-    assert!(message.contains("takes no TLS there, write etcd://"), "{message}");
+    assert!(message.contains("does not use TLS, write etcd://"), "{message}");
 }
 
 #[tokio::test]
@@ -338,7 +338,7 @@ async fn zookeeper_verifies_tls_server() {
 
     let plain = server.url().replace("zookeeper://", "zookeeper+tls://");
     let (_, message) = open_error(&format!("{plain}?ca={ca}")).await;
-    assert!(message.contains("takes no TLS there, write zookeeper://"), "{message}");
+    assert!(message.contains("does not use TLS, write zookeeper://"), "{message}");
 }
 
 /// Returns how a client logs in to a MySQL or PostgreSQL server that offers TLS: `TLS`, `plain`, or
@@ -376,14 +376,14 @@ async fn requested_encryption_is_never_ignored() {
         ("jdbc:mariadb://HOST/d?verifyServerCertificate=true", "TLS"),
         ("jdbc:mariadb://HOST/d?sslMode=verify-full", "TLS"),
         ("jdbc:mariadb://HOST/d?sslMode=trust", "TLS"),
-        ("jdbc:mariadb://HOST/d?useSsl=ture", "invalid option useSSL"),
+        ("jdbc:mariadb://HOST/d?useSsl=ture", "invalid useSSL"),
         ("jdbc:mysql://HOST/d", "TLS"),
         ("jdbc:mysql://HOST/d?useSSL=false", "plain"),
         ("jdbc:mysql://HOST/d?sslMode=DISABLED", "plain"),
         ("u:p@tcp(HOST)/d", "plain"),
         ("u:p@tcp(HOST)/d?tls=preferred", "TLS"),
         ("mysql://HOST/d?tls=off&ssl=true", "TLS"),
-        ("mysql://HOST/d?skip_verify=maybe", "invalid option skip_verify"),
+        ("mysql://HOST/d?skip_verify=maybe", "invalid skip_verify"),
         ("postgres://HOST/d", "plain"),
         ("postgres://HOST/d?sslnegotiation=direct", "needs TLS"),
         ("jdbc:postgresql://HOST/d", "TLS"),

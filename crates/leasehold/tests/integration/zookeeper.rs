@@ -32,7 +32,7 @@ async fn connect_errors_name_the_remedy() {
     let expected = "zookeeper: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(no_server, (ErrorKind::Unavailable, expected.to_owned()));
     for (options, reason) in [
-        ("tls=preferred", "tls is on or off"),
+        ("tls=preferred", "expected on or off"),
         ("ca=/nowhere", "ca needs TLS: write zookeeper+tls://"),
     ] {
         let (kind, message) = open_error(&format!("{}?{options}", as_user("app:hunter2"))).await;

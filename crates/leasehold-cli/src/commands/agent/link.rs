@@ -87,7 +87,7 @@ impl StoreLink {
     /// # Errors
     /// `Config` if the process's `hello` did not announce credentials.
     pub fn credentials(&self) -> Result<&SuppliedCredentials, Error> {
-        let unannounced = || Error::config("hello must have the field credentials first");
+        let unannounced = || Error::config("this request needs the field credentials in hello");
         self.key.credentials.as_ref().map(|_| &*self.credentials).ok_or_else(unannounced)
     }
 

@@ -109,7 +109,7 @@ async fn serve_shared(
     log("serving the programs of this host");
     server.accept(&mut listener, false, shutdown).await;
     drop(listener);
-    log("serving no new clients, and ending with the last lock");
+    log("accepting no new clients; exiting once the last lock is released");
     server.close_idle();
     server.wait_until_empty().await;
 }
@@ -118,7 +118,7 @@ async fn serve_shared(
 async fn serve_stdio(server: &Rc<AgentServer>) -> Result<(), Fault> {
     if io::stdin().is_terminal() {
         print_message(
-            "reading requests as lines of JSON until Ctrl-D; `leasehold agent --help` tells more",
+            "reading requests as lines of JSON until Ctrl-D; `leasehold agent --help` has details",
         );
     }
     let streams = StandardStreams::new().map_err(stdio_fault)?;

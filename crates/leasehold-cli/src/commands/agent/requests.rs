@@ -206,7 +206,9 @@ impl CredentialsRequest {
                 let msg = "the URL differs from that of hello in more than its credentials";
                 store.credentials_in(&clean_url(&url)?).map(Some).ok_or_else(|| Error::config(msg))
             }
-            _ => Err(Error::config("credentials has a password with an optional user, or a url")),
+            _ => Err(Error::config(
+                "credentials must have either a password with an optional user, or a url",
+            )),
         }
     }
 }
@@ -393,7 +395,7 @@ impl AcquireRequest {
                 "several locks at once are mutexes: leave permits and shared out".into()
             }
             _ if has_permits && self.shared.is_some() => {
-                "a lock has permits or readers, not both".into()
+                "a lock can have permits or readers, not both".into()
             }
             1 => return Ok(()),
             _ if is_set && has_permits => {
@@ -401,7 +403,7 @@ impl AcquireRequest {
             }
             _ if is_set && !self.name.is_empty() => "write name or names, not both".into(),
             _ if self.names.len() > MAX_NAMES => {
-                format!("an acquire has at most {MAX_NAMES} names, got {}", self.names.len())
+                format!("an acquire can have at most {MAX_NAMES} names, got {}", self.names.len())
             }
             _ => return Ok(()),
         };

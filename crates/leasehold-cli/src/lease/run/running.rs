@@ -156,7 +156,7 @@ impl RunningCommand<'_> {
         match lock.max_hold {
             _ if lock.renew == Renewal::Off => "the TTL is nearly over, and --no-renew is set",
             Some(max_hold) if held >= max_hold => "--max-hold is reached",
-            _ => "no renewal came through in time",
+            _ => "no renewal succeeded in time",
         }
     }
 

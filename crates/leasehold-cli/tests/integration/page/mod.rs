@@ -270,7 +270,7 @@ fn force_release_with_token_works_and_logs_operator() {
 
     force_release(&mut browser);
 
-    browser.expect(&["revoked; free when its holder releases it"]);
+    browser.expect(&["revoked; free when its holder lets go"]);
     assert_eq!(holder.wait().code(), Some(70));
     let log = env.dir.read("serve.err");
     assert!(log.contains("\"Ann\" at 127.0.0.1:"), "{log}");

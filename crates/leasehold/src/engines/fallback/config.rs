@@ -82,7 +82,7 @@ impl Config {
             }
             _ => {
                 return Err(Error::config(
-                    "a fallback is for redis only: use the database as the store, without a fallback",
+                    "only Redis supports a fallback: use the database as the store, without a fallback",
                 ));
             }
         };

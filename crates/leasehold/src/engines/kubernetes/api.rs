@@ -149,7 +149,7 @@ impl Api {
                 Error::permission("the server refuses the token or the certificate of this client")
             }
             StatusCode::FORBIDDEN => Error::permission(format!(
-                "this user may not do that with leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
+                "this user lacks permissions on leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
             )),
             _ if http::is_throttled(status) => http::throttled_error(status),
             _ => http::unexpected_status(status),

@@ -85,7 +85,7 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         None => None,
         Some("hashed") => Some(LeaseNames::Hashed),
         Some("literal") => Some(LeaseNames::Literal),
-        Some(_) => return Err(Error::config("the option lease_names is literal or hashed")),
+        Some(_) => return Err(parsed.invalid("lease_names", "literal or hashed")),
     };
     let option = |name| parsed.get(name).map(str::to_owned);
     let (context, kubeconfig) = (option("context"), option("kubeconfig"));
@@ -93,10 +93,10 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         None => None,
         Some("true") if context.is_none() && kubeconfig.is_none() => Some(true),
         Some("false") => Some(false),
-        Some(_) => {
-            let message = "the option in_cluster is false, or true without context and kubeconfig";
-            return Err(Error::config(message));
+        Some("true") => {
+            return Err(parsed.invalid("in_cluster", "false if context or kubeconfig is set"));
         }
+        Some(_) => return Err(parsed.invalid("in_cluster", "true or false")),
     };
     let (namespace, verify) = (parsed.hosts.clone(), parsed.verify);
     Ok(Address { namespace, context, kubeconfig, in_cluster, verify, lease_names })

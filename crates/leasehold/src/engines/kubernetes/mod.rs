@@ -380,7 +380,7 @@ impl RecordStore for Kubernetes {
         let path = shared.api.leases_path(&format!("?labelSelector={selector}"));
         let ApiResponse::Done(list) = shared.api.call(Method::GET, &path, None).await? else {
             // Even a namespace that does not exist has an empty list.
-            return Err(Error::unavailable("the server does not serve the API of leases"));
+            return Err(Error::unavailable("the server does not provide the Lease API"));
         };
         let mut records = Vec::new();
         for lease in list["items"].as_array().into_iter().flatten().filter_map(Lease::parse) {

@@ -4,8 +4,8 @@ use super::SCHEMA;
 use crate::engines::record::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::CredentialSource;
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port, unknown_option};
+use crate::url::{CredentialSource, invalid_option};
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
@@ -57,17 +57,18 @@ impl Target {
         }
         let (user, password) = parsed.login().unwrap_or_default();
         let driver_options = Opts::from_url(&format!("mysql://host/?{}", parsed.unknown.join("&")));
-        let builder = OptsBuilder::from_opts(driver_options.map_err(option_error)?)
-            .ip_or_hostname(&*name)
-            .tcp_port(port)
-            .user(Some(decode(user)).filter(|user| !user.is_empty()))
-            .pass(password.map(decode))
-            .db_name(database)
-            .prefer_socket(false)
-            .client_found_rows(false)
-            .tcp_nodelay(true)
-            // A firewall may silently drop an idle connection.
-            .tcp_keepalive(Some(Duration::from_secs(10)));
+        let builder =
+            OptsBuilder::from_opts(driver_options.map_err(|error| option_error(url, error))?)
+                .ip_or_hostname(&*name)
+                .tcp_port(port)
+                .user(Some(decode(user)).filter(|user| !user.is_empty()))
+                .pass(password.map(decode))
+                .db_name(database)
+                .prefer_socket(false)
+                .client_found_rows(false)
+                .tcp_nodelay(true)
+                // A firewall may silently drop an idle connection.
+                .tcp_keepalive(Some(Duration::from_secs(10)));
         // The driver calls this option `socket`.
         let builder = match parsed.get("unix_socket") {
             Some(file) => builder.socket(Some(file)),
@@ -139,14 +140,14 @@ fn invalid_url() -> Error {
     )
 }
 
-/// The error for an option that is passed to the driver. It does not show the option's value.
-fn option_error(error: UrlError) -> Error {
+/// The error for an option that is passed to the driver.
+fn option_error(url: &str, error: UrlError) -> Error {
     match error {
         UrlError::UnknownParameter { param } => {
             unknown_option(&param, "ssl-mode, ca, cert, key and socket")
         }
-        UrlError::InvalidParamValue { param, .. } => {
-            Error::config(format!("the option {param} of the URL cannot have this value"))
+        UrlError::InvalidParamValue { param, value } => {
+            invalid_option(url, &param, &value, "a value that the driver mysql_async accepts")
         }
         _ => invalid_url(),
     }
@@ -159,13 +160,12 @@ fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
         None => match ssl_accept {
             None => Ok(false),
             Some("strict") => Ok(true),
-            Some(_) => Err(Error::config("the option sslaccept is strict")),
+            Some(_) => Err(parsed.invalid("sslaccept", "strict")),
         },
         Some("DISABLED" | "DISABLE") => Ok(false),
         Some("REQUIRED" | "REQUIRE" | "VERIFY_CA" | "VERIFY_IDENTITY" | "VERIFY_FULL") => Ok(true),
-        Some(_) => Err(Error::config(
-            "the option ssl-mode is DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
-        )),
+        Some(_) => Err(parsed
+            .invalid("ssl-mode", "DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY")),
     }
 }
 
@@ -239,8 +239,8 @@ mod tests {
             ("mysql://u:hunter2@h", "names no database"),
             ("mysql://u:hunter2@a,b/db", "only the primary"),
             ("mysql://u:hunter2@h/db?nope=hunter2", "\"nope\""),
-            ("mysql://u:hunter2@h/db?stmt_cache_size=hunter2", "stmt_cache_size"),
-            ("mysql://u:hunter2@h/db?ssl-mode=MAYBE", "ssl-mode is DISABLED"),
+            ("mysql://u:hunter2@h/db?stmt_cache_size=hunter2@h", "stmt_cache_size"),
+            ("mysql://u:hunter2@h/db?ssl-mode=MAYBE", "expected DISABLED"),
             ("mysql://u:hunter2@h:x/db", "cannot be read"),
         ] {
             let error = Target::parse(url).err().unwrap();

@@ -70,7 +70,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
     });
     let is_http = |url: reqwest::Url| ["http", "https"].contains(&url.scheme());
     if endpoint.as_ref().is_some_and(|endpoint| !endpoint.parse().is_ok_and(is_http)) {
-        return Err(Error::config("the option endpoint is https://HOST:PORT or http://HOST:PORT"));
+        return Err(parsed.invalid("endpoint", "https://HOST:PORT or http://HOST:PORT"));
     }
     let bucket = parsed.hosts.clone();
     let folder = format!("{}/leasehold", prefix.trim_matches('/')).trim_matches('/').to_owned();

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::net::{Verify, dial};
 use crate::url::opt_out::is_prefer_tls;
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
-use crate::url::{CredentialSource, Credentials};
+use crate::url::{CredentialSource, Credentials, invalid_option};
 use crate::world::system::user_paths;
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
@@ -107,7 +107,9 @@ impl Target {
         let tls_variables = add_tls_variables(&mut parsed, env)?;
         let add_env_hint = |error| with_env_hint(error, &tls_variables);
         check_values(&parsed)?;
-        let encrypted = parsed.wants_tls(wants_tls(parsed.get("sslmode"))?)?;
+        let encrypted = parsed.wants_tls(
+            wants_tls(parsed.get("sslmode")).ok_or_else(|| parsed.invalid("sslmode", SSL_MODES))?,
+        )?;
         parsed.prefers_tls &= !encrypted && cfg!(feature = "tls");
         if parsed.prefers_tls {
             parsed.verify = Verify::Nothing;
@@ -119,9 +121,11 @@ impl Target {
         let mut hosts = parse_hosts(&parsed, &common).ok_or_else(invalid_url)?;
         hosts.iter_mut().for_each(|host| host.tls_variables.clone_from(&tls_variables));
         // Other programs also use the option `schema`, for their own tables.
-        let option =
-            ["lock_schema", "schema"].iter().find_map(|name| Some((*name, parsed.get(name)?)));
-        let schema = check_schema(option.unwrap_or(("schema", "leasehold")))?;
+        let option = if parsed.get("lock_schema").is_some() { "lock_schema" } else { "schema" };
+        let schema = parsed.get(option).unwrap_or("leasehold");
+        if !is_bare_identifier(schema) {
+            return Err(parsed.invalid(option, SCHEMA_NAMES));
+        }
         let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT_USER));
         #[cfg(feature = "tls")]
         let tls = (encrypted || parsed.prefers_tls)
@@ -212,8 +216,7 @@ fn add_tls_variables(
         requirements.push(requirement);
         return Ok(requirements);
     }
-    let invalid = |_| Error::config(format!("invalid PGSSLMODE {mode:?}: expected {SSL_MODES}"));
-    if wants_tls(Some(&mode)).map_err(invalid)? {
+    if wants_tls(Some(&mode)).ok_or_else(|| invalid_option("", "PGSSLMODE", &mode, SSL_MODES))? {
         requirements.push(requirement);
         for (option, name) in
             [("sslrootcert", "PGSSLROOTCERT"), ("sslcert", "PGSSLCERT"), ("sslkey", "PGSSLKEY")]
@@ -239,8 +242,8 @@ fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
         |text: &str| text.split(',').all(|port| port.is_empty() || port.parse::<u16>().is_ok());
     let addresses = |text: &str| text.split(',').all(|address| address.parse::<IpAddr>().is_ok());
     let seconds = |text: &str| text.parse::<u64>().is_ok();
-    let (name, value) = if !is_ok("port", ports) {
-        ("port", "the number of a port")
+    let (name, expected) = if !is_ok("port", ports) {
+        ("port", "a port number")
     } else if !is_ok("hostaddr", addresses) {
         ("hostaddr", "an IP address")
     } else if !is_ok("connect_timeout", seconds) {
@@ -252,7 +255,7 @@ fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    Err(Error::config(format!("the option {name} of the URL is {value}")))
+    Err(parsed.invalid(name, expected))
 }
 
 fn invalid_url() -> Error {
@@ -308,9 +311,7 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
         Some("require") => {
             return Err(Error::config("channel_binding=require needs TLS: add sslmode=require"));
         }
-        Some(_) => {
-            return Err(Error::config("the option channel_binding is disable, prefer or require"));
-        }
+        Some(_) => return Err(parsed.invalid("channel_binding", "disable, prefer or require")),
     });
     if parsed.get("sslnegotiation") == Some("direct") {
         if !encrypted {
@@ -380,27 +381,24 @@ impl Host {
 
 const SSL_MODES: &str = "disable, prefer, require, verify-ca or verify-full";
 
-fn wants_tls(mode: Option<&str>) -> Result<bool, Error> {
+const SCHEMA_NAMES: &str =
+    "1 to 63 of a-z, 0-9 and _, with no leading digit; ?lock_schema=leasehold selects the default";
+
+/// Returns `None` for an unknown mode.
+fn wants_tls(mode: Option<&str>) -> Option<bool> {
     match mode.map(str::to_ascii_lowercase).as_deref() {
-        None | Some("disable") => Ok(false),
-        Some("require" | "verify-ca" | "verify-full") => Ok(true),
-        Some(_) => Err(Error::config(format!("the option sslmode is {SSL_MODES}"))),
+        None | Some("disable") => Some(false),
+        Some("require" | "verify-ca" | "verify-full") => Some(true),
+        Some(_) => None,
     }
 }
 
-/// Accepts only a name that needs no quotes.
-fn check_schema<'a>((option, name): (&str, &'a str)) -> Result<&'a str, Error> {
+/// True for a name that needs no quotes.
+fn is_bare_identifier(name: &str) -> bool {
     let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte == b'_' || byte.is_ascii_digit();
-    if name.is_empty()
-        || name.len() > 63
-        || !name.bytes().all(is_valid)
-        || name.as_bytes()[0].is_ascii_digit()
-    {
-        return Err(Error::config(format!(
-            "the option {option} is a name of a-z, 0-9 and _; ?lock_schema=leasehold names the usual one"
-        )));
-    }
-    Ok(name)
+    (1..=63).contains(&name.len())
+        && name.bytes().all(is_valid)
+        && !name.as_bytes()[0].is_ascii_digit()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Parses the URL of a lock database and finds the default one.
 
 use crate::error::Error;
-use crate::url::{clean_url, from_drive};
+use crate::url::{clean_url, from_drive, invalid_option};
 use crate::world::system::user_paths;
 use percent_encoding::percent_decode_str;
 use std::env;
@@ -26,7 +26,7 @@ impl Config {
         let rest = clean_url(url)?;
         let rest = rest
             .strip_prefix("sqlite:")
-            .ok_or_else(|| Error::config("the url of a lock database must begin with sqlite:"))?;
+            .ok_or_else(|| Error::config("the URL of a lock database must begin with sqlite:"))?;
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let path = parse_path(path)?;
         let creates_dir = default_path().is_ok_and(|default| default == path);
@@ -42,7 +42,7 @@ impl Config {
 pub fn default_path() -> Result<PathBuf, Error> {
     let Some(state) = user_paths::state_dir(|name| env::var_os(name)) else {
         return Err(Error::config(format!(
-            "no home directory for the default lock database: set {} or a url",
+            "no home directory for the default lock database: set {} or a URL",
             user_paths::STATE_VARIABLES
         )));
     };
@@ -55,7 +55,7 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
     }
     if text == ":memory:" {
         return Err(Error::config(
-            "a lock database must be a file: for locks inside one process, use the url memory:",
+            "a lock database must be a file: for locks inside one process, use the URL memory:",
         ));
     }
     let path =
@@ -93,7 +93,7 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let decoded: Vec<u8> = percent_decode_str(text).collect();
     if decoded.contains(&0) || !text.split('%').skip(1).all(is_escape) {
-        return Err(Error::config("a % in a url must be followed by two hex digits other than 00"));
+        return Err(Error::config("a % in a URL must be followed by two hex digits other than 00"));
     }
     Ok(decoded)
 }
@@ -103,14 +103,10 @@ fn parse_options(text: &str) -> Result<bool, Error> {
     for option in text.split('&').filter(|option| !option.is_empty()) {
         match option.split_once('=').unwrap_or((option, "")) {
             ("fs", "any") => any_fs = true,
-            ("fs", _) => {
-                return Err(Error::config(
-                    "the only value of the option fs of a sqlite url is any",
-                ));
-            }
+            ("fs", value) => return Err(invalid_option(text, "fs", value, "any")),
             (name, _) => {
                 return Err(Error::config(format!(
-                    "a sqlite url has no option {name:?}; known: fs"
+                    "the option {name:?} of a sqlite: URL is unknown; the only valid one is fs"
                 )));
             }
         }
@@ -149,7 +145,10 @@ mod tests {
         assert!(Config::parse("sqlite:/a?fs=any").unwrap().any_fs);
         assert!(!Config::parse("sqlite:/a?").unwrap().any_fs);
         let message = Config::parse("sqlite:/a?mode=ro").unwrap_err().to_string();
-        assert!(message.contains("\"mode\"") && message.ends_with("known: fs"), "{message}");
+        assert!(
+            message.contains("\"mode\"") && message.ends_with("the only valid one is fs"),
+            "{message}"
+        );
         assert!(Config::parse("sqlite:/a?fs=nfs").is_err());
     }
 

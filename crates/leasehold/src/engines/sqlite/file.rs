@@ -101,7 +101,7 @@ impl Files {
                 if fs::symlink_metadata(&self.db).is_ok() {
                     let link = self.db.display();
                     return Err(Error::config(format!(
-                        "{link} is a link that leads nowhere: remove it, or create its target"
+                        "{link} is a broken symbolic link: remove it, or create its target"
                     )));
                 }
                 // SQLite finds these by name, and would use a deleted database's for the new one.
@@ -153,7 +153,7 @@ impl Files {
 pub(super) fn missing_dir_error(directory: &Path) -> Error {
     let directory = directory.display();
     Error::config(format!(
-        "the directory {directory} does not exist: create it, or correct the url of the store"
+        "the directory {directory} does not exist: create it, or correct the URL of the store"
     ))
 }
 
@@ -179,7 +179,7 @@ fn default_dir_error(error: io::Error, directory: &Path) -> Error {
         _ => return io_error(error, directory),
     };
     let (directory, variables) = (directory.display(), user_paths::STATE_VARIABLES);
-    Error::new(kind, format!("{directory} cannot be created: set {variables} or a url"))
+    Error::new(kind, format!("{directory} cannot be created: set {variables} or a URL"))
         .caused_by(error)
 }
 
@@ -206,7 +206,7 @@ fn check_file_system(kind: &FileSystem, directory: &Path) -> Result<(), Error> {
     let FileSystem::Unsafe(name) = kind else { return Ok(()) };
     let directory = directory.display();
     Err(Error::config(format!(
-        "the file system of {directory} is {name}, whose file locks may be unreliable: choose a local one, or add ?fs=any to the url"
+        "the file system of {directory} is {name}, whose file locks may be unreliable: choose a local one, or add ?fs=any to the URL"
     )))
 }
 

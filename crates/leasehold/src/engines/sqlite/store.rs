@@ -70,7 +70,7 @@ enum AttemptError {
 
 /// The error for a host that cannot distinguish its leases from those before a reboot.
 pub(super) fn unknown_boot_error(error: std::io::Error) -> Error {
-    let message = "the system does not provide a boot id; on Linux it does in /proc";
+    let message = "the system does not provide a boot id; on Linux, /proc must be mounted";
     Error::unsupported(message).caused_by(error)
 }
 

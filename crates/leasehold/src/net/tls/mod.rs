@@ -87,7 +87,7 @@ pub(crate) fn client_config_from_pem(
         Error::config(format!("the private key in {} cannot be read", key.origin)).caused_by(error)
     })?;
     let mismatch = |error: rustls::Error| {
-        Error::config(format!("the certificate in {} does not fit its key", certificate.origin))
+        Error::config(format!("the certificate in {} does not match its key", certificate.origin))
             .caused_by(error)
     };
     let key = provider.key_provider.load_private_key(key).map_err(mismatch)?;
@@ -146,7 +146,7 @@ pub(crate) fn handshake_error(
     }
     // A proxy whose server restarts does the same, so waiting may help.
     Some(Error::unavailable(format!(
-        "{address} closed the connection when TLS began: if it takes no TLS there, write {plain_scheme}"
+        "{address} closed the connection during the TLS handshake: if that port does not use TLS, write {plain_scheme}"
     )))
 }
 
@@ -180,7 +180,7 @@ pub(crate) struct Remedies {
 impl Remedies {
     /// For stores whose URL has the settings.
     pub(crate) const IN_URL: Remedies = Remedies {
-        roots: "name the file of its roots with ?ca=, or turn verification off with ?ssl_cert_reqs=none",
+        roots: "name its CA file with ?ca=, or turn verification off with ?ssl_cert_reqs=none",
         host: "accept any name with ssl_check_hostname=false",
         client: "add ?cert=FILE&key=FILE",
     };
@@ -203,7 +203,7 @@ pub(crate) fn rejection_error(
                 "its certificate is for another host: write a name that the certificate has, or {host}"
             ),
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => {
-                "its certificate is not valid today: renew it, or set this host's clock".to_owned()
+                "its certificate has expired or is not yet valid: renew it, or set this host's clock".to_owned()
             }
             _ => format!("its certificate is not trusted: {roots}"),
         },
@@ -280,7 +280,7 @@ fn system_root_store() -> Result<RootCertStore, Error> {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if added == 0 {
         return Err(Error::config(
-            "this system has no trusted certificates; name a file of them with ?ca=",
+            "this system has no trusted certificates; name a CA file with ?ca=",
         ));
     }
     Ok(roots)

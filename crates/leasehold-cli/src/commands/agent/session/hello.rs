@@ -47,7 +47,7 @@ async fn connect(
     pid: Option<i32>,
 ) -> Result<Rc<StoreLink>, Error> {
     if hello.version == 0 {
-        return Err(Error::unsupported("hello must name a version of the messages, from 1 on"));
+        return Err(Error::unsupported("hello must name a protocol version of 1 or higher"));
     }
     let link = clients.check_out(clients.key(hello, pid)?);
     let error = if hello.credentials.is_some() {

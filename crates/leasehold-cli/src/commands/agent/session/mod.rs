@@ -138,7 +138,7 @@ impl Session {
             return self.outbox.fail(id, Error::config("this id names another lock"));
         }
         match request {
-            AgentRequest::Hello(_) => self.outbox.fail(id, Error::config("hello was said before")),
+            AgentRequest::Hello(_) => self.outbox.fail(id, Error::config("hello was already sent")),
             AgentRequest::Acquire(req) => self.acquire(id, req, read_at),
             AgentRequest::Check(req) => self.check(id, &req, read_at),
             AgentRequest::Downgrade(HoldRef { hold }) => self.downgrade(id, hold, read_at),

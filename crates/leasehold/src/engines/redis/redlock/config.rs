@@ -3,7 +3,7 @@
 use super::NAME;
 use crate::engines::redis::transport::config::{Hosts, RedisOptions, Target};
 use crate::error::Error;
-use crate::url::clean_url;
+use crate::url::{clean_url, invalid_option};
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
@@ -34,7 +34,9 @@ impl Config {
     pub(super) fn parse_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
         let url = clean_url(url)?;
         let mut hosts = Hosts::parse(&url, "redlocks")?;
-        let max_ttl = hosts.take_option("max_ttl")?.map_or(Ok(DEFAULT_MAX_TTL), parse_max_ttl)?;
+        let max_ttl = hosts
+            .take_option("max_ttl")?
+            .map_or(Ok(DEFAULT_MAX_TTL), |text| parse_max_ttl(&url, text))?;
         let urls: Vec<String> =
             hosts.names.iter().map(|host| hosts.server_url(host, hosts.path)).collect();
         let targets = urls
@@ -64,7 +66,7 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
     }
 }
 
-fn parse_max_ttl(text: &str) -> Result<Duration, Error> {
+fn parse_max_ttl(url: &str, text: &str) -> Result<Duration, Error> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let ms = match &text[digits..] {
         "ms" => Some(1),
@@ -78,11 +80,7 @@ fn parse_max_ttl(text: &str) -> Result<Duration, Error> {
     let ttl = millis
         .map(Duration::from_millis)
         .filter(|ttl| (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL).contains(ttl));
-    ttl.ok_or_else(|| {
-        Error::config(format!(
-            "max_ttl must be a duration from 400ms to 24h, such as 5m, got {text:?}"
-        ))
-    })
+    ttl.ok_or_else(|| invalid_option(url, "max_ttl", text, "400ms to 24h, such as 5m"))
 }
 
 #[cfg(test)]

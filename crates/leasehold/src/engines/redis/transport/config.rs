@@ -5,7 +5,7 @@ use super::socket::{Connector, Stream};
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::opt_out::{has_insecure_mark, parse_demand, parse_opt_out};
-use crate::url::{CredentialSource, Scheme, is_same_option};
+use crate::url::{CredentialSource, Scheme, invalid_option, is_same_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
 use std::fmt;
@@ -189,7 +189,7 @@ impl Target {
             "redis+unix" => UNIX_OPTIONS,
             other => {
                 return Err(Error::config(format!(
-                    "the URL scheme {other:?} is not known; known are {SCHEMES}"
+                    "the URL scheme {other:?} is unknown; valid ones are {SCHEMES}"
                 )));
             }
         };
@@ -217,7 +217,7 @@ impl Target {
             user,
             password,
             credentials: options.credentials.clone(),
-            db: parse_database(&db)?,
+            db: parse_database(&url, &db)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             in_cluster: false,
             read_only: false,
@@ -349,11 +349,11 @@ fn tls_address(_: String, _: u16, _: &Query, _: &RedisOptions) -> Result<Address
     Err(Error::unsupported("rediss:// needs the feature tls, which this build lacks"))
 }
 
-fn parse_database(text: &str) -> Result<u32, Error> {
+fn parse_database(url: &Url, text: &str) -> Result<u32, Error> {
     if text.is_empty() {
         return Ok(0);
     }
-    text.parse().map_err(|_| Error::config(format!("the database must be a number, got {text:?}")))
+    text.parse().map_err(|_| invalid_option(url.as_str(), "database", text, "a number"))
 }
 
 fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
@@ -417,7 +417,7 @@ impl Query {
                 }
                 let known = known.join(", ");
                 return Err(Error::config(format!(
-                    "the option {name:?} of a {}:// URL is not known; known are {known}",
+                    "the option {name:?} of a {}:// URL is unknown; valid ones are {known}",
                     url.scheme()
                 )));
             }
@@ -475,7 +475,7 @@ mod tests {
         };
         assert_eq!(
             message("redis://h?foo=1"),
-            "the option \"foo\" of a redis:// URL is not known; known are prefix, db"
+            "the option \"foo\" of a redis:// URL is unknown; valid ones are prefix, db"
         );
         assert_eq!(message("redis://h?ca=x"), "the option ca needs TLS, as in rediss://");
         assert!(message("redis://h?SSL=true").contains("write rediss://"));
@@ -485,9 +485,9 @@ mod tests {
         assert!(message("redis://secret@h").contains("redis://:PASSWORD@HOST"));
         assert_eq!(
             message("rodis://h"),
-            "the URL scheme \"rodis\" is not known; known are redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://"
+            "the URL scheme \"rodis\" is unknown; valid ones are redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://"
         );
-        assert_eq!(message("redis://h/x"), "the database must be a number, got \"x\"");
+        assert_eq!(message("redis://h/x"), "invalid database \"x\": expected a number");
         assert!(message("redis://h?prefix=%7Ba").contains("{tag}"));
         assert!(message("redis://h?prefix=a&prefix=b").contains("twice"));
     }

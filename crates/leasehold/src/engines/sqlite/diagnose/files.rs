@@ -81,7 +81,7 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
         let target = fs::read_link(&config.path).unwrap_or_default();
         let observed =
             format!("{} points to the missing {}", config.path.display(), target.display());
-        return danger("the lock database is a link that leads nowhere", observed)
+        return danger("the lock database is a broken symbolic link", observed)
             .remedy(command(&["rm"], &config.path));
     }
     if let Some(leftover) = unusable_leftover(&config.path) {
