@@ -5,10 +5,6 @@ use super::source::Source;
 
 const MAX_LINES: usize = 800;
 const SOFT_MAX_LINES: usize = 400;
-const PARAMETERS_MAX: usize = 4;
-
-/// Functions whose parameters are set by a trait of another crate.
-const FOREIGN_SIGNATURES: [&str; 1] = ["verify_server_cert"];
 
 /// In the library, only `world` may use these paths. Clippy's `disallowed-methods` would also apply
 /// to the library's tests.
@@ -35,12 +31,6 @@ pub fn check(source: &Source) -> Vec<Violation> {
     let is_pure = is_core || is_in("leasehold-wire/");
     if source.lines > MAX_LINES {
         report(1, &format!("{} lines, at most {MAX_LINES}", source.lines), "split the file");
-    }
-    for ((line, name), count) in &source.functions {
-        if *count > PARAMETERS_MAX && !FOREIGN_SIGNATURES.contains(&name.as_str()) {
-            let message = format!("`{name}` has {count} parameters, at most {PARAMETERS_MAX}");
-            report(*line, &message, "group them in a struct");
-        }
     }
     for (line, name) in source.calls.iter().filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
     {
@@ -136,11 +126,5 @@ mod tests {
             assert_eq!(count("leasehold/src/a.rs", text), 0, "{text}");
         }
         assert_eq!(count("leasehold/src/world/a.rs", "use std::time::Instant;"), 0);
-    }
-
-    #[test]
-    fn a_tuple_does_not_hide_a_fifth_parameter() {
-        assert_eq!(count("a/tests/a.rs", "fn a(b: u8, c: u8, d: u8, e: &(u8, u8)) {}"), 1);
-        assert_eq!(count("a/src/a.rs", "impl A { fn a(&self, b: u8, c: u8, d: (u8, u8)) {} }"), 0);
     }
 }

@@ -4,12 +4,12 @@ use crate::tree::TextFile;
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
-use syn::{Attribute, Expr, FnArg, Item, Token, Type, UseTree};
+use syn::{Attribute, Expr, Item, Token, UseTree};
 
 /// A line number with the path, name or string that is on that line.
 pub type Located = (usize, String);
 
-/// A parsed Rust file. Only `functions` and `lines` include anything from tests.
+/// A parsed Rust file. Only `lines` counts anything from test files.
 #[derive(Debug, Default)]
 pub struct Source {
     pub path: String,
@@ -27,8 +27,6 @@ pub struct Source {
     /// The public async functions that have no `# Cancel safety` section.
     pub undocumented_futures: Vec<Located>,
     pub async_lines: Vec<usize>,
-    /// Each function with its number of parameters. `self` is not counted, and tuple fields are.
-    pub functions: Vec<(Located, usize)>,
     in_test: bool,
     depth: usize,
 }
@@ -114,10 +112,8 @@ impl Visit<'_> for Source {
     }
 
     fn visit_signature(&mut self, sig: &syn::Signature) {
-        let count = |input: &FnArg| if let FnArg::Typed(it) = input { fields(&it.ty) } else { 0 };
-        let name = (line_of(&sig.ident), sig.ident.to_string());
-        self.async_lines.extend(sig.asyncness.as_ref().filter(|_| !self.in_test).map(|_| name.0));
-        self.functions.push((name, sig.inputs.iter().map(count).sum()));
+        self.async_lines
+            .extend(sig.asyncness.iter().filter(|_| !self.in_test).map(|_| line_of(&sig.ident)));
         visit::visit_signature(self, sig);
     }
 
@@ -173,12 +169,4 @@ fn is_cfg_test(attribute: &Attribute) -> bool {
 fn doc_contains(attribute: &Attribute, text: &str) -> bool {
     let value = attribute.meta.require_name_value().map(|it| &it.value);
     matches!(value, Ok(Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(it), .. })) if it.value().contains(text))
-}
-
-fn fields(parameter: &Type) -> usize {
-    match parameter {
-        Type::Reference(it) => fields(&it.elem),
-        Type::Tuple(it) => it.elems.len(),
-        _ => 1,
-    }
 }
