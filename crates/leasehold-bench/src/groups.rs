@@ -115,14 +115,14 @@ fn with_metrics(tasks: usize, quick: bool) -> Group {
         name: format!("observed/cross/{tasks}-tasks"),
         metric: Metric::Cycles,
         workload: Workload { one_key: false, ..workload(Cross, tasks, duration) },
-        contenders: vec![Kind::Ours, Kind::Observed],
+        contenders: vec![Kind::Ours, Kind::OursWithMetrics],
         rounds,
     }
 }
 
 fn one_key(tasks: usize, quick: bool) -> Group {
     let duration = if quick { ms(200) } else { ms(600) };
-    let mut contenders = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursAlone];
+    let mut contenders = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursViaRedis];
     if tasks == 16 || !quick {
         contenders.extend([Kind::Poll1, Kind::Rslock1]);
     }
@@ -136,7 +136,7 @@ fn one_key(tasks: usize, quick: bool) -> Group {
 
 fn multi_process(quick: bool) -> Group {
     let duration = if quick { ms(400) } else { ms(1_000) };
-    let mut contenders = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursAlone];
+    let mut contenders = vec![Kind::Blpop, Kind::Fifo, Kind::Ours, Kind::OursViaRedis];
     if !quick {
         contenders.extend([Kind::Bare, Kind::Poll1, Kind::Rslock1]);
     }
@@ -151,7 +151,7 @@ fn multi_process(quick: bool) -> Group {
 
 fn latency(placement: Placement, quick: bool) -> Group {
     let (duration, hold) = (if quick { ms(300) } else { ms(1_500) }, HoldTime::ms(1, 20));
-    let mut contenders = vec![Kind::Blpop, Kind::OursAlone, Kind::Fifo];
+    let mut contenders = vec![Kind::Blpop, Kind::OursViaRedis, Kind::Fifo];
     if placement == Cross && !quick {
         contenders.extend([Kind::Poll1, Kind::Rslock1]);
     }

@@ -16,7 +16,7 @@ const GREY: RGBColor = RGBColor(110, 110, 110);
 fn colour(kind: Kind) -> RGBColor {
     match kind {
         Kind::Ours => RGBColor(0, 114, 178),
-        Kind::OursAlone => RGBColor(86, 180, 233),
+        Kind::OursViaRedis => RGBColor(86, 180, 233),
         Kind::Bare => RGBColor(140, 140, 140),
         Kind::Poll10 => RGBColor(204, 121, 167),
         Kind::Poll1 => RGBColor(170, 68, 153),
@@ -24,7 +24,7 @@ fn colour(kind: Kind) -> RGBColor {
         Kind::Rslock1 => RGBColor(230, 159, 0),
         Kind::Blpop => RGBColor(0, 158, 115),
         Kind::Fifo => RGBColor(120, 190, 120),
-        Kind::Observed | Kind::Raw | Kind::Nothing => RGBColor(80, 80, 80),
+        Kind::OursWithMetrics | Kind::Raw | Kind::NoLock => RGBColor(80, 80, 80),
     }
 }
 
@@ -87,7 +87,7 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, E
 /// The contenders in the README's plot, with plain labels. The lower bounds are not real locks.
 const README_LABELS: [(Kind, &str); 5] = [
     (Kind::Ours, "Leasehold"),
-    (Kind::OursAlone, "Leasehold, via Redis"),
+    (Kind::OursViaRedis, "Leasehold, via Redis"),
     (Kind::Bare, "SET NX, tokio"),
     (Kind::Poll1, "SET NX, threads"),
     (Kind::Rslock1, "rslock"),

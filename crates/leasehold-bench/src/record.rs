@@ -57,15 +57,15 @@ pub fn read(count: usize, reader: &mut impl Read) -> io::Result<Vec<Record>> {
 /// How long a lock is held: uniformly distributed between the two bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldTime {
-    pub least_us: u64,
-    pub most_us: u64,
+    pub min_us: u64,
+    pub max_us: u64,
 }
 
 impl HoldTime {
-    pub const NONE: HoldTime = HoldTime { least_us: 0, most_us: 0 };
+    pub const NONE: HoldTime = HoldTime { min_us: 0, max_us: 0 };
 
     pub const fn ms(min: u64, max: u64) -> HoldTime {
-        HoldTime { least_us: min * 1_000, most_us: max * 1_000 }
+        HoldTime { min_us: min * 1_000, max_us: max * 1_000 }
     }
 
     fn sample(self, rng: &mut u64) -> Duration {
@@ -73,7 +73,7 @@ impl HoldTime {
         *rng ^= *rng << 13;
         *rng ^= *rng >> 7;
         *rng ^= *rng << 17;
-        Duration::from_micros(self.least_us + *rng % (self.most_us - self.least_us + 1))
+        Duration::from_micros(self.min_us + *rng % (self.max_us - self.min_us + 1))
     }
 }
 
@@ -83,7 +83,7 @@ pub struct Plan {
     /// When the tasks start their warm-up.
     pub start: u64,
     /// When the measurement starts.
-    pub from: u64,
+    pub warmup_end: u64,
     /// When the measurement ends. No task requests the lock after that.
     pub end: u64,
     pub hold: HoldTime,

@@ -197,11 +197,11 @@ fn render_group(runs: &GroupRuns) -> String {
     let text = table::group(runs);
     let (name, table) = text.trim_start().split_once('\n').unwrap_or_default();
     let hold = runs.group.workload.hold;
-    let hold_note = match hold.most_us {
+    let hold_note = match hold.max_us {
         0 => String::new(),
         max_us => format!(
             "Holds of {} to {} ms, uniformly distributed; two processes of one task each.\n\n",
-            hold.least_us / 1_000,
+            hold.min_us / 1_000,
             max_us / 1_000
         ),
     };

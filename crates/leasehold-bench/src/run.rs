@@ -133,7 +133,7 @@ pub fn run(
     for process in &mut processes {
         process.send_line(&serde_json::to_string(&plan)?)?;
     }
-    clock::sleep_until(plan.from);
+    clock::sleep_until(plan.warmup_end);
     let before = server.cpu_time()?;
     clock::sleep_until(plan.end);
     let server_cpu = server.cpu_time()? - before;
@@ -193,8 +193,9 @@ fn key(workload: &Workload, process: usize, task: usize) -> String {
 fn new_plan(workload: &Workload) -> Plan {
     // Leaves time for every process to read the plan.
     let start = clock::now() + 20_000_000;
-    let from = start + workload.warmup.as_nanos() as u64;
-    Plan { start, from, end: from + workload.duration.as_nanos() as u64, hold: workload.hold }
+    let warmup_end = start + workload.warmup.as_nanos() as u64;
+    let end = warmup_end + workload.duration.as_nanos() as u64;
+    Plan { start, warmup_end, end, hold: workload.hold }
 }
 
 /// The index of a process, and one of its records.
@@ -209,7 +210,7 @@ fn evaluate(records: &[Vec<Record>], plan: &Plan, workload: &Workload) -> Outcom
     let mut outcome = Outcome { violations: check_locks(&holds, workload), ..Outcome::default() };
     let measured: Vec<ProcessRecord> = holds
         .into_iter()
-        .filter(|(_, record)| (plan.from..plan.end).contains(&record.start))
+        .filter(|(_, record)| (plan.warmup_end..plan.end).contains(&record.start))
         .collect();
     let seconds = workload.duration.as_secs_f64();
     outcome.cycles = measured.len() as f64 / seconds;
@@ -237,7 +238,7 @@ fn rival_waits(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> 
     for process in 1..workload.processes {
         for task in 0..workload.rival_tasks.unwrap_or(workload.tasks) as u64 {
             let holds = rivals.clone().filter(|(p, record)| (*p, record.task) == (process, task));
-            let last = holds.map(|(_, record)| record.end).max().unwrap_or(plan.from);
+            let last = holds.map(|(_, record)| record.end).max().unwrap_or(plan.warmup_end);
             waits.push(plan.end.saturating_sub(last));
         }
     }
@@ -266,7 +267,7 @@ fn fairness(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> (f6
     let mut per_task: BTreeMap<(usize, u64), (u64, u64, u64)> = BTreeMap::new();
     for process in 0..workload.processes {
         let tasks = workload.rival_tasks.filter(|_| process > 0).unwrap_or(workload.tasks);
-        per_task.extend((0..tasks).map(|task| ((process, task as u64), (0, plan.from, 0))));
+        per_task.extend((0..tasks).map(|task| ((process, task as u64), (0, plan.warmup_end, 0))));
     }
     for (process, record) in measured {
         let Some((count, last, longest)) = per_task.get_mut(&(*process, record.task)) else {
@@ -300,7 +301,7 @@ mod tests {
     }
 
     fn plan() -> Plan {
-        Plan { start: 0, from: 0, end: 1_000_000_000, hold: HoldTime::NONE }
+        Plan { start: 0, warmup_end: 0, end: 1_000_000_000, hold: HoldTime::NONE }
     }
 
     fn record(task: u64, start: u64, token: u64) -> Record {

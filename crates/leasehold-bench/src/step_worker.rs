@@ -23,11 +23,11 @@ pub struct Status {
     pub cpu: u64,
     pub held: usize,
     /// How often a check found a guard with less than a third of its lease left.
-    pub doubts: u64,
+    pub in_doubt_checks: u64,
     /// How many guards have lost their lock.
     pub lost: u64,
     /// The shortest remaining lease at any check.
-    pub least_left_ms: u64,
+    pub min_remaining_ms: u64,
 }
 
 /// Reads one step per input line, and responds to each with a [`Status`].
@@ -36,7 +36,7 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
     let runtime = new_runtime(spec.workers)?;
     let (url, keys) = (spec.url.as_str(), spec.keys.as_slice());
     match spec.kind {
-        Kind::Ours | Kind::OursAlone => run_leasehold(spec, &runtime),
+        Kind::Ours | Kind::OursViaRedis => run_leasehold(spec, &runtime),
         Kind::Poll1 => run_waiters(
             &runtime,
             poll::connect(url, keys, Duration::from_millis(1), &Arc::new(AtomicBool::new(false)))?,
@@ -217,9 +217,9 @@ impl GuardMonitor {
         Status {
             cpu: load(&self.cpu),
             held,
-            doubts: load(&self.in_doubt),
+            in_doubt_checks: load(&self.in_doubt),
             lost: load(&self.lost),
-            least_left_ms: min_ms,
+            min_remaining_ms: min_ms,
         }
     }
 }

@@ -45,9 +45,8 @@ pub fn check_group(runs: &GroupRuns) -> Vec<Check> {
         "uncontended" => check_uncontended(runs),
         // With many tasks the CPU is saturated, so the 0.75 µs are a larger share of each cycle.
         "observed" => {
-            min_ratio(runs, [Kind::Observed, Kind::Ours], if tasks == "1" { 0.97 } else { 0.9 })
-                .into_iter()
-                .collect()
+            let min = if tasks == "1" { 0.97 } else { 0.9 };
+            min_ratio(runs, [Kind::OursWithMetrics, Kind::Ours], min).into_iter().collect()
         }
         "one-key" => check_one_key(runs, tasks),
         "latency" => check_latency(runs, parts[1]),
@@ -89,16 +88,17 @@ fn check_one_key(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
         median_of(runs, Kind::Ours, "Jain", |outcome| outcome.jain).map(|check| check(is_fair)),
     );
     if is_multi_process {
-        checks.extend(min_ratio(runs, [Kind::OursAlone, Kind::Fifo], 0.35));
+        checks.extend(min_ratio(runs, [Kind::OursViaRedis, Kind::Fifo], 0.35));
         checks.extend(
-            median_of(runs, Kind::OursAlone, "Jain", |outcome| outcome.jain)
+            median_of(runs, Kind::OursViaRedis, "Jain", |outcome| outcome.jain)
                 .map(|check| check(is_fair)),
         );
         let longest = |outcome: &Outcome| outcome.wait_percentile(1.0) / outcome.mean_wait();
-        let longest = median_of(runs, Kind::OursAlone, "longest wait against the mean", longest);
+        let longest = median_of(runs, Kind::OursViaRedis, "longest wait against the mean", longest);
         checks.extend(longest.map(|check| check(|value| ("≤ 3 ×", value <= 3.0))));
-        let requests =
-            median_of(runs, Kind::OursAlone, "requests per hand-off", |outcome| outcome.requests);
+        let requests = median_of(runs, Kind::OursViaRedis, "requests per hand-off", |outcome| {
+            outcome.requests
+        });
         // A claim, the renewal of its grant, and a release.
         checks.extend(requests.map(|check| check(|value| ("≤ 3.2", value <= 3.2))));
     }
@@ -126,13 +126,13 @@ fn median_of<J: FnOnce(f64) -> (&'static str, bool)>(
 
 fn check_latency(runs: &GroupRuns, placement: &str) -> Vec<Check> {
     let metric = Metric::Latency;
-    let ratios = runs.ratios(Kind::OursAlone, Kind::Blpop, |outcome| metric.value(outcome));
+    let ratios = runs.ratios(Kind::OursViaRedis, Kind::Blpop, |outcome| metric.value(outcome));
     let Some(p50) = spread(&ratios) else { return Vec::new() };
     let name = |label: &str| format!("latency/{placement}: release to grant {label} against BLPOP");
     let max = if placement == "same" { 4.0 } else { 3.5 };
     let p99 =
         |kind: Kind| percentile(&runs.samples(kind, |outcome| &outcome.latencies), 0.99) as f64;
-    let p99_ratio = p99(Kind::OursAlone) / p99(Kind::Blpop);
+    let p99_ratio = p99(Kind::OursViaRedis) / p99(Kind::Blpop);
     vec![
         Check::new(name("p50"), format!("≤ {max} ×"), table::ratio(&ratios), p50.median <= max),
         Check::new(name("p99"), "≤ 4 ×".into(), table::number(p99_ratio), p99_ratio <= 4.0),

@@ -50,13 +50,16 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
     let clone_handle = |handle: &Handle| handle.clone();
     let runner = Runner { handle: clone_handle(runtime.handle()), stop: Arc::clone(&stop) };
     match spec.kind {
-        Kind::Ours | Kind::OursAlone | Kind::Observed => {
+        Kind::Ours | Kind::OursViaRedis | Kind::OursWithMetrics => {
             let builder = Client::builder();
-            let builder =
-                if spec.kind == Kind::Observed { ours::with_metrics(builder)? } else { builder };
+            let builder = if spec.kind == Kind::OursWithMetrics {
+                ours::with_metrics(builder)?
+            } else {
+                builder
+            };
             let client = runtime.block_on(builder.connect(url))?;
             let lock = |key: &String| {
-                Ok(ours::Ours::new(ours::mutex(&client, key, spec.kind != Kind::OursAlone)?))
+                Ok(ours::Ours::new(ours::mutex(&client, key, spec.kind != Kind::OursViaRedis)?))
             };
             runner.run(keys.iter().map(lock).collect::<Result<_, Error>>()?)?;
             runtime.block_on(client.shutdown());
@@ -68,7 +71,7 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
         Kind::Blpop => runner.run(runtime.block_on(blpop::connect(url, keys))?)?,
         Kind::Fifo => runner.run(runtime.block_on(fifo::connect(url, keys))?)?,
         Kind::Raw => run_raw(url, keys)?,
-        Kind::Nothing => runner.run(keys.iter().map(|_| no_lock::NoLock).collect())?,
+        Kind::NoLock => runner.run(keys.iter().map(|_| no_lock::NoLock).collect())?,
     }
     runtime.shutdown_background();
     Ok(())
@@ -106,7 +109,7 @@ fn report(report: &Report, records: &[Record]) -> Result<(), Error> {
 
 /// Sleeps until the plan ends. Returns the CPU time of the process during the measurement.
 fn measure_cpu(plan: &Plan) -> u64 {
-    clock::sleep_until(plan.from);
+    clock::sleep_until(plan.warmup_end);
     let before = clock::cpu_time();
     clock::sleep_until(plan.end);
     clock::cpu_time() - before

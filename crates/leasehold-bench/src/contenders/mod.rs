@@ -36,9 +36,9 @@ pub trait Locker: Send + 'static {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     Ours,
-    OursAlone,
-    /// Leasehold with metrics; compared with `Ours` only.
-    Observed,
+    OursViaRedis,
+    /// Compared with `Ours` only.
+    OursWithMetrics,
     Bare,
     Poll10,
     Poll1,
@@ -48,15 +48,15 @@ pub enum Kind {
     Fifo,
     Raw,
     /// The negative control; not part of any comparison.
-    Nothing,
+    NoLock,
 }
 
 impl Kind {
     /// All contenders except the negative control.
     pub const ALL: [Kind; 11] = [
         Kind::Ours,
-        Kind::OursAlone,
-        Kind::Observed,
+        Kind::OursViaRedis,
+        Kind::OursWithMetrics,
         Kind::Bare,
         Kind::Poll10,
         Kind::Poll1,
@@ -70,8 +70,8 @@ impl Kind {
     pub fn name(self) -> &'static str {
         match self {
             Kind::Ours => "ours",
-            Kind::OursAlone => "ours, no local queue",
-            Kind::Observed => "ours, with metrics",
+            Kind::OursViaRedis => "ours, no local queue",
+            Kind::OursWithMetrics => "ours, with metrics",
             Kind::Bare => "bare",
             Kind::Poll10 => "poll 10 ms",
             Kind::Poll1 => "poll 1 ms",
@@ -80,17 +80,17 @@ impl Kind {
             Kind::Blpop => "BLPOP hand-off",
             Kind::Fifo => "FIFO list",
             Kind::Raw => "raw cycle",
-            Kind::Nothing => "no lock",
+            Kind::NoLock => "no lock",
         }
     }
 
     pub fn description(self) -> &'static str {
         match self {
             Kind::Ours => "Leasehold's public API with default settings",
-            Kind::OursAlone => {
+            Kind::OursViaRedis => {
                 "Leasehold with `local_queue(false)`, so that every hand-off goes through the server"
             }
-            Kind::Observed => {
+            Kind::OursWithMetrics => {
                 "Leasehold with its metrics in a Prometheus recorder whose upkeep runs every second"
             }
             Kind::Bare => {
@@ -112,7 +112,7 @@ impl Kind {
                 "a baseline in Lua, `SET NX` or `RPUSH` into a queue; a release compares, pops, sets the key to the next and publishes to \
                  its process by RESP3 push on the same connection. No crash handling of waiters, no tokens"
             }
-            Kind::Nothing => "no lock at all: the negative control",
+            Kind::NoLock => "no lock at all: the negative control",
             Kind::Raw => {
                 "a baseline, the two commands of `bare` on a blocking socket, with all tasks pipelined in one write"
             }
@@ -126,7 +126,7 @@ impl Kind {
         match self {
             // A native claim is counted by its `INCR`, which no script calls. Registry writes are
             // subtracted: each calls `ZADD` once on the set of clients, and no other request does.
-            Kind::Ours | Kind::OursAlone | Kind::Observed => {
+            Kind::Ours | Kind::OursViaRedis | Kind::OursWithMetrics => {
                 sum(&["evalsha", "eval", "incr"]).saturating_sub(sum(&["zadd"]))
             }
             Kind::Blpop => sum(&["blpop", "rpush"]),

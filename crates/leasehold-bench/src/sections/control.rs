@@ -21,7 +21,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         warmup: Duration::from_millis(20),
         duration: Duration::from_millis(80),
     };
-    let outcome = run(server, Kind::Nothing, &workload, options)?;
+    let outcome = run(server, Kind::NoLock, &workload, options)?;
     let hits =
         |text: &str| outcome.violations.iter().filter(|violation| violation.contains(text)).count();
     let [overlaps, tokens] = ["holds overlapped", "was granted after"].map(hits);

@@ -32,9 +32,9 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
 
     let cores = |cpu: u64| cpu as f64 / 1e9 / elapsed;
     let [client, server_cpu] = [cores(after.cpu - before.cpu), cores(cpu)];
-    let text = [acquire_s, client, server_cpu, requests, after.least_left_ms as f64 / 1e3]
+    let text = [acquire_s, client, server_cpu, requests, after.min_remaining_ms as f64 / 1e3]
         .map(table::number);
-    let [in_doubt, lost] = [after.doubts, after.lost].map(|count| count.to_string());
+    let [in_doubt, lost] = [after.in_doubt_checks, after.lost].map(|count| count.to_string());
     let intro = format!(
         "{LOCK_COUNT} locks of one client, TTL 30 s, held for {seconds} s, one run. A lock is in doubt with less than a third of its lease left. Every guard is checked each second, and the client's \
                  CPU time excludes these checks."
@@ -61,7 +61,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
             "of them in doubt, lost".into(),
             "0, 0".into(),
             format!("{in_doubt}, {lost}"),
-            (after.doubts, after.lost) == (0, 0),
+            (after.in_doubt_checks, after.lost) == (0, 0),
         ),
     ];
     Ok(Section {

@@ -26,7 +26,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         ])],
         ..Section::default()
     };
-    let mut kinds = vec![Kind::OursAlone, Kind::Poll1];
+    let mut kinds = vec![Kind::OursViaRedis, Kind::Poll1];
     if !options.quick {
         kinds.insert(0, Kind::Ours);
     }
@@ -34,7 +34,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         kinds.push(Kind::Rslock);
     }
     for kind in kinds {
-        let polls = !matches!(kind, Kind::Ours | Kind::OursAlone);
+        let polls = !matches!(kind, Kind::Ours | Kind::OursViaRedis);
         let millis = match (options.quick, polls) {
             (true, true) => 1_000,
             (true, false) => 2_100,
@@ -86,7 +86,7 @@ fn measure_idle(
 
 /// Holds the lock in a way that blocks the waiters of `kind`.
 fn occupy(server: &mut Server, options: &Options, kind: Kind) -> Result<Option<StepWorker>, Error> {
-    if matches!(kind, Kind::Ours | Kind::OursAlone) {
+    if matches!(kind, Kind::Ours | Kind::OursViaRedis) {
         let mut holder = StepWorker::start(server, kind, vec![KEY.into()], options)?;
         holder.step("acquire")?;
         return Ok(Some(holder));

@@ -159,9 +159,10 @@ fn measure_held(count: usize, options: &Options) -> Result<MemoryUsage, Error> {
 
 fn measure_waiters(count: usize, options: &Options) -> Result<MemoryUsage, Error> {
     measure_warm(count, options, |server| {
-        let mut holder = StepWorker::start(server, Kind::OursAlone, vec![key(0)], options)?;
+        let mut holder = StepWorker::start(server, Kind::OursViaRedis, vec![key(0)], options)?;
         holder.step("acquire")?;
-        let mut waiters = StepWorker::start(server, Kind::OursAlone, vec![key(0); count], options)?;
+        let mut waiters =
+            StepWorker::start(server, Kind::OursViaRedis, vec![key(0); count], options)?;
         let growth = run_step(server, &mut waiters, "wait")?;
         waiters.step("release")?;
         waiters.finish()?;

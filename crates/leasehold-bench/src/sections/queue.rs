@@ -33,7 +33,8 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         ])],
         ..Section::default()
     };
-    for kind in [Kind::OursAlone, Kind::Fifo].into_iter().take(if options.quick { 1 } else { 2 }) {
+    for kind in [Kind::OursViaRedis, Kind::Fifo].into_iter().take(if options.quick { 1 } else { 2 })
+    {
         let (mut short, mut long) = (Vec::new(), Vec::new());
         let repeats = match (options.quick, kind) {
             (true, _) => 1,
@@ -69,7 +70,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
             &rate[0],
             &rate[1],
         ]));
-        if kind == Kind::OursAlone {
+        if kind == Kind::OursViaRedis {
             let passed = spread(&ratio).is_some_and(|ratio| ratio.median <= 1.5);
             let name = "server time per hand-off, 10 000 waiters against 10";
             section.checks.push(Check::new(name.into(), "≤ 1.5 ×".into(), ratio_text, passed));

@@ -23,7 +23,7 @@ const MAX_TIMEOUTS_IN_A_ROW: u32 = 3;
 /// until `deadline`, when the leases expire.
 pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
     let (Some(first), Ok(runtime)) = (holds.first(), new_runtime()) else { return };
-    let cooldown_end = Instant::from_nanos(if is_done { first.closed_until_ns } else { 0 });
+    let cooldown_end = Instant::from_nanos(if is_done { first.cooldown_end_ns } else { 0 });
     let starts_cooldown = now() < cooldown_end;
     let retry_until = if starts_cooldown { deadline } else { now() };
     let are_released = runtime.block_on(async {

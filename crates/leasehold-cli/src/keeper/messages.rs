@@ -1,4 +1,6 @@
 //! The messages between `leasehold` and its keeper: first the setup, then requests and events.
+//!
+//! The JSON names are fixed, because the binary may be replaced while `run` is running.
 
 use super::rules::KillTimes;
 use crate::store::Store;
@@ -13,13 +15,15 @@ pub struct KeeperSetup {
     /// When the process tree gets SIGTERM and SIGKILL.
     pub times: KillTimes,
     /// False for `--on-lost warn`.
-    pub kills: bool,
+    #[serde(rename = "kills")]
+    pub kill_on_loss: bool,
     /// How long the command may run.
     pub max_runtime: Option<Duration>,
     /// The shell's process group for the job.
     pub job_group: i32,
     /// True if `leasehold` leads that group, as the whole job or the first part of a pipeline.
-    pub leads: bool,
+    #[serde(rename = "leads")]
+    pub is_group_leader: bool,
     /// The signals that were blocked when `leasehold` started; the command gets this mask back.
     pub mask: Vec<i32>,
     /// The locks that the keeper releases if `leasehold` is killed.
@@ -31,16 +35,16 @@ pub struct KeeperSetup {
 /// A lock that the keeper can release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldLock {
-    /// The store.
     pub store: Store,
-    /// The lock's name.
     pub name: String,
     /// The claim that holds it.
     pub claim: String,
     /// When the `--min-hold` cooldown of a finished job ends, in nanoseconds of CLOCK_BOOTTIME.
-    pub closed_until_ns: u64,
+    #[serde(rename = "closed_until_ns")]
+    pub cooldown_end_ns: u64,
     /// True if a command that failed counts as done.
-    pub with_failures: bool,
+    #[serde(rename = "with_failures")]
+    pub failure_is_done: bool,
     /// The cooldown after a lock that its holder did not release (`--lock-delay`).
     pub delay_ms: u64,
 }
@@ -57,9 +61,11 @@ pub enum KeeperRequest {
     /// The job was continued.
     Continue,
     /// The run has finished: terminate the command's leftover processes.
-    Sweep,
+    #[serde(rename = "Sweep")]
+    KillLeftovers,
     /// The run has finished: let the leftover processes continue without the lock.
-    Leave,
+    #[serde(rename = "Leave")]
+    DetachLeftovers,
 }
 
 /// An event that the keeper reports to `leasehold`.
@@ -80,20 +86,24 @@ pub enum KeeperEvent {
         /// Its number.
         signal: i32,
         /// True if the command was in the foreground, where the terminal's keys send signals.
-        in_front: bool,
+        #[serde(rename = "in_front")]
+        in_foreground: bool,
         /// True if it had borrowed the terminal from a script or a pipeline.
         borrowed: bool,
     },
     /// The whole tree is being terminated, since the lease is lost or about to expire.
-    Ending,
+    #[serde(rename = "Ending")]
+    Terminating,
     /// The whole tree is being terminated, since the command has reached `--max-runtime`.
     TimedOut,
     /// The whole tree is being killed.
     Killing,
     /// This many processes cannot be killed, since they belong to another user.
-    Immune(u32),
+    #[serde(rename = "Immune")]
+    Unkillable(u32),
     /// No process of the tree is left. True if the lease was lost before.
-    Gone(bool),
+    #[serde(rename = "Gone")]
+    TreeExited(bool),
 }
 
 /// The outcome of the command.

@@ -24,20 +24,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A lock that an outer run holds: an entry of `LEASEHOLD_HELD`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OuterLock {
-    /// The lock's name.
     pub name: String,
     /// The store, as [`encode_store`] formats it.
     pub store: String,
     /// The store's [`Store::context_hash`]. `None` from earlier versions.
-    pub place: Option<String>,
-    /// The claim.
+    #[serde(rename = "place")]
+    pub context_hash: Option<String>,
     pub claim: String,
     /// The grant's token.
     pub token: u64,
-    /// The TTL of the lease.
     pub ttl_ms: u64,
     /// True if the run's keeper terminates its tree in time. False for `--on-lost warn`.
-    pub kills: bool,
+    #[serde(rename = "kills")]
+    pub kill_on_loss: bool,
 }
 
 impl OuterLock {
@@ -113,7 +112,7 @@ impl OuterRun {
         let fingerprints = [store.fingerprint(), store.literal_fingerprint()];
         let is_in_store = |held: &OuterLock| {
             fingerprints.iter().any(|known| held.store.split('/').next() == Some(known))
-                && held.place.as_ref().is_none_or(|place| *place == store.context_hash())
+                && held.context_hash.as_ref().is_none_or(|hash| *hash == store.context_hash())
         };
         let held =
             outer_locks().iter().rfind(|held| held.name == name && is_in_store(held))?.clone();
@@ -188,11 +187,11 @@ mod tests {
         let held = OuterLock {
             name: "a \"b\"".into(),
             store: "s".into(),
-            place: None,
+            context_hash: None,
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,
-            kills: true,
+            kill_on_loss: true,
         };
         let (_, text) = encode_variables(std::slice::from_ref(&held)).remove(0);
         assert_eq!(serde_json::from_str::<Vec<OuterLock>>(&text).unwrap(), [held]);
@@ -203,11 +202,11 @@ mod tests {
         let held = |permits| OuterLock {
             name: "a".into(),
             store: encode_store(&Store::from_url("redis://h"), permits),
-            place: None,
+            context_hash: None,
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,
-            kills: true,
+            kill_on_loss: true,
         };
         assert_eq!(
             (held(None).partial_permits(), held(Some(2)).partial_permits()),

@@ -38,22 +38,22 @@ pub struct Code {
     /// 0 to 255, except for a command on Windows.
     number: i32,
     /// True if Ctrl-C terminated the command or cancelled the wait.
-    by_ctrl_c: bool,
+    is_interrupt: bool,
     /// True if the rest of the shell job has not received that Ctrl-C.
-    is_for_job: bool,
+    interrupts_job: bool,
 }
 
 impl Code {
     /// After Ctrl-C on the terminal.
     pub const CTRL_C: Code =
-        Code { number: 128 + signals::INTERRUPT, by_ctrl_c: true, is_for_job: false };
+        Code { number: 128 + signals::INTERRUPT, is_interrupt: true, interrupts_job: false };
 
     /// After a Ctrl-C that reached only the command. A script around this process must get it too.
-    pub const CTRL_C_FOR_JOB: Code = Code { is_for_job: true, ..Code::CTRL_C };
+    pub const CTRL_C_FOR_JOB: Code = Code { interrupts_job: true, ..Code::CTRL_C };
 
     /// The exit code with this number: that of the command itself, or one that the user chose.
     pub const fn new(number: i32) -> Code {
-        Code { number, by_ctrl_c: false, is_for_job: false }
+        Code { number, is_interrupt: false, interrupts_job: false }
     }
 
     /// Returns the exit code for a signal that terminated the command.
@@ -74,8 +74,8 @@ impl Code {
     /// Exits this process. After Ctrl-C it dies of SIGINT, since a shell would continue its loop or
     /// script after a normal exit.
     pub fn exit(self) -> ExitCode {
-        if self.by_ctrl_c {
-            signals::die_of_interrupt(self.is_for_job);
+        if self.is_interrupt {
+            signals::die_of_interrupt(self.interrupts_job);
         }
         if u8::try_from(self.number).is_err() {
             std::process::exit(self.number);

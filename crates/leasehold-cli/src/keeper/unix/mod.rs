@@ -94,8 +94,9 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     let timer = PollTimer::new()?;
     socket.set_nonblocking(true)?;
     let job = Pid::from_raw(setup.job_group);
-    let terminal = Terminal::inspect(job, setup.leads);
-    let rules = TreeRules::new(setup.times, setup.kills, Instant::from_nanos(setup.deadline_ns));
+    let terminal = Terminal::inspect(job, setup.is_group_leader);
+    let rules =
+        TreeRules::new(setup.times, setup.kill_on_loss, Instant::from_nanos(setup.deadline_ns));
     let mut keeper = Keeper {
         socket,
         signals,
@@ -201,7 +202,7 @@ impl Keeper {
             }
         };
         self.terminal.reclaim(self.child, self.was_killed);
-        self.send(KeeperEvent::Gone(self.rules.was_lost()));
+        self.send(KeeperEvent::TreeExited(self.rules.was_lost()));
         // `leasehold` may have been killed while the last processes exited.
         self.receive();
         if self.rules.may_release(now(), tree_is_empty) {
@@ -256,8 +257,8 @@ impl Keeper {
                 None
             }
             KeeperRequest::Lost => self.rules.on_lost(now()),
-            KeeperRequest::Sweep => self.rules.kill_leftovers(now()),
-            KeeperRequest::Leave => {
+            KeeperRequest::KillLeftovers => self.rules.kill_leftovers(now()),
+            KeeperRequest::DetachLeftovers => {
                 self.rules.detach();
                 None
             }
@@ -279,7 +280,7 @@ impl Keeper {
                 if action == Some(TreeAction::TimeOut) {
                     self.send(KeeperEvent::TimedOut);
                 } else if self.rules.was_lost() {
-                    self.send(KeeperEvent::Ending);
+                    self.send(KeeperEvent::Terminating);
                 }
                 self.signal_tree(Signal::TERM);
                 // A stopped process handles SIGTERM only after it is continued.
@@ -298,7 +299,7 @@ impl Keeper {
             std::mem::replace(&mut self.unkillable, count.unkillable + usize::from(denied));
         // While the lease is renewed, the keeper waits for these processes, however long they run.
         if previous == 0 && self.unkillable > 0 {
-            self.send(KeeperEvent::Immune(u32::try_from(self.unkillable).unwrap_or(u32::MAX)));
+            self.send(KeeperEvent::Unkillable(u32::try_from(self.unkillable).unwrap_or(u32::MAX)));
         }
     }
 
@@ -322,7 +323,7 @@ impl Keeper {
         };
         // This happens with `leasehold run NAME -- sudo COMMAND`, for example.
         if terminates && signal_target::is_denied(sent, self.child) {
-            self.send(KeeperEvent::Immune(1));
+            self.send(KeeperEvent::Unkillable(1));
         }
         if terminates && self.is_stopped {
             self.signal_tree(Signal::CONT);
@@ -361,18 +362,18 @@ impl Keeper {
     fn on_command_status(&mut self, status: WaitStatus) {
         if let Some(code) = status.exit_status() {
             // A command that exits after `leasehold` died was signalled, so it is not done.
-            let with_failures = self.holds.iter().any(|hold| hold.with_failures);
+            let failure_is_done = self.holds.iter().any(|hold| hold.failure_is_done);
             self.is_done = !self.rules.is_lease_over()
                 && !self.rules.is_timed_out()
-                && CommandOutcome::Exited(code).is_done(with_failures);
+                && CommandOutcome::Exited(code).is_done(failure_is_done);
             self.mark_exited();
             self.send(KeeperEvent::Exited(code));
         } else if let Some(signal) = status.terminating_signal() {
             self.mark_exited();
             self.was_killed = true;
-            let in_front = self.terminal.keys_reach(self.child);
+            let in_foreground = self.terminal.keys_reach(self.child);
             let borrowed = self.terminal.is_lent(self.child);
-            self.send(KeeperEvent::Killed { signal, in_front, borrowed });
+            self.send(KeeperEvent::Killed { signal, in_foreground, borrowed });
         } else if status
             .stopping_signal()
             .is_some_and(|stop| self.terminal.lend_foreground(self.child, stop))

@@ -97,7 +97,8 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     })?;
     // On a busy machine, a keeper with normal priority could be late for the kill.
     os::raise_priority();
-    let rules = TreeRules::new(setup.times, setup.kills, Instant::from_nanos(setup.deadline_ns));
+    let rules =
+        TreeRules::new(setup.times, setup.kill_on_loss, Instant::from_nanos(setup.deadline_ns));
     let (has_exited, is_done) = (false, false);
     let mut keeper =
         Keeper { setup, rules, inputs, sender, events, job, markers, has_exited, is_done };
@@ -175,7 +176,7 @@ impl Keeper {
         // Remaining processes may continue, because of `--leave-tree` or `--on-lost warn`.
         let _ = self.job.kill_on_close(false);
         self.markers.mark_as_lost();
-        self.send(KeeperEvent::Gone(self.rules.was_lost()));
+        self.send(KeeperEvent::TreeExited(self.rules.was_lost()));
         // `leasehold` may have been killed while the last processes exited.
         self.receive(Duration::ZERO);
         if self.rules.may_release(now(), tree_is_empty) {
@@ -201,9 +202,9 @@ impl Keeper {
     fn handle(&mut self, request: KeeperRequest) -> Option<TreeAction> {
         match request {
             KeeperRequest::Lost => return self.rules.on_lost(now()),
-            KeeperRequest::Sweep => return self.rules.kill_leftovers(now()),
+            KeeperRequest::KillLeftovers => return self.rules.kill_leftovers(now()),
             KeeperRequest::Renewed(nanos) => self.rules.on_renewed(Instant::from_nanos(nanos)),
-            KeeperRequest::Leave => self.rules.detach(),
+            KeeperRequest::DetachLeftovers => self.rules.detach(),
             KeeperRequest::Signal(_) => send_ctrl_break(),
             KeeperRequest::Continue => {}
         }
@@ -220,7 +221,7 @@ impl Keeper {
                 if action == Some(TreeAction::TimeOut) {
                     self.send(KeeperEvent::TimedOut);
                 } else if self.rules.was_lost() {
-                    self.send(KeeperEvent::Ending);
+                    self.send(KeeperEvent::Terminating);
                 }
                 send_ctrl_break();
             }
@@ -234,10 +235,10 @@ impl Keeper {
 
     fn on_command_exit(&mut self, code: i32) {
         // A command that exits after `leasehold` died was signalled, so it is not done.
-        let with_failures = self.setup.holds.iter().any(|hold| hold.with_failures);
+        let failure_is_done = self.setup.holds.iter().any(|hold| hold.failure_is_done);
         self.is_done = !self.rules.is_lease_over()
             && !self.rules.is_timed_out()
-            && CommandOutcome::Exited(code).is_done(with_failures);
+            && CommandOutcome::Exited(code).is_done(failure_is_done);
         self.mark_exited();
         self.send(KeeperEvent::Exited(code));
     }

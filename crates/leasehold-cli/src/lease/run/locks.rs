@@ -36,7 +36,7 @@ pub async fn acquire_all(
 ) -> Result<(), Fault> {
     let (plan, started) = (run.plan, now());
     // The `--min-hold` cooldown applies only once the command has finished its job.
-    report.leaves_open = plan.request.lock.min_hold.is_some();
+    report.skips_cooldown = plan.request.lock.min_hold.is_some();
     // Every client acquires locks in the order of their names, so clients cannot deadlock.
     let positions: BTreeMap<&String, usize> =
         plan.names.iter().enumerate().rev().map(|(position, name)| (name, position)).collect();
@@ -71,13 +71,13 @@ async fn acquire_one(
     let outer = find_outer_run(plan, name, client)?;
     report.joined |= outer.is_some();
     let (claim_text, ttl) = match (&outer, &plan.claim) {
-        (Some(outer), _) if outer.held.kills => return Ok(joined_lease(outer.clone())),
+        (Some(outer), _) if outer.held.kill_on_loss => return Ok(joined_lease(outer.clone())),
         // With `--on-lost warn`, the outer keeper terminates nothing, so watch the lease here.
         (Some(OuterRun { held, .. }), _) => (&held.claim, Some(Duration::from_millis(held.ttl_ms))),
         (None, Some(claim_text)) => (claim_text, lock.ttl),
         (None, None) => {
             let granted = client.acquire(name, signals).await;
-            report.refused = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
+            report.was_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
             let guard = granted.map_err(|fault| plan.request.waiting.apply_busy_exit(fault))?;
             return Ok(Lease {
                 name: name.into(),

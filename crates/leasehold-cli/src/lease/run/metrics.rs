@@ -33,7 +33,7 @@ fn format_metrics(report: &RunReport) -> String {
     render_metrics(|| {
         set("leasehold_run_granted", "1 if the last run was granted its lock", flag(granted));
         let help = "1 if others held the lock until the end of the last run's wait";
-        set("leasehold_run_refused", help, flag(report.refused));
+        set("leasehold_run_refused", help, flag(report.was_busy));
         set("leasehold_run_lost", "1 if the last run lost its lock", flag(lost));
         let help = "1 if the last run was granted its lock, kept it, and its command exited 0";
         set("leasehold_run_success", help, flag(success));

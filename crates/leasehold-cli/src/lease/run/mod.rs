@@ -36,7 +36,7 @@ use std::path::Path;
 pub fn run(plan: &RunPlan) -> Code {
     let mut report = RunReport::new(&plan.names);
     let code = try_run(plan, &mut report).unwrap_or_else(|fault| {
-        if !(report.refused && plan.request.waiting.hides_busy(plan.store.quiet)) {
+        if !(report.was_busy && plan.request.waiting.hides_busy(plan.store.quiet)) {
             print_message(&fault.message);
         }
         report.error = Some(fault.message);
@@ -127,7 +127,7 @@ async fn run_locked(
         biased;
         () = releasing => Ok(code),
         signal = signals.next_terminating() => {
-            report.told_to_end = true;
+            report.was_signalled = true;
             print_message("the release was interrupted; the lock will expire");
             Ok(if signal.is_ctrl_c() { Code::CTRL_C } else { code })
         }
@@ -167,17 +167,17 @@ fn start_keeper(
     set: &LeaseSet,
 ) -> io::Result<KeeperHandle> {
     let shortest_ttl = set.iter().map(|lease| lease.ttl).min().unwrap_or_default();
-    let (job_group, leads) = os::shell_job();
+    let (job_group, is_group_leader) = os::shell_job();
     let setup = KeeperSetup {
         deadline_ns: set.next_deadline().1.as_nanos(),
         times: KillTimes::for_ttl(
             shortest_ttl,
             plan.grace.unwrap_or(KillTimes::DEFAULT_GRACE_PERIOD),
         ),
-        kills: plan.kill_on_loss,
+        kill_on_loss: plan.kill_on_loss,
         max_runtime: plan.max_runtime,
         job_group,
-        leads,
+        is_group_leader,
         mask,
         holds: set.iter().filter_map(|lease| held_lock(plan, store, lease)).collect(),
         more_claims: set.claims().split_off(1),
@@ -189,11 +189,11 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
     let entry = |lease: &Lease| OuterLock {
         name: lease.name.clone(),
         store: nested::encode_store(store, lease.partial_permits),
-        place: Some(store.context_hash()),
+        context_hash: Some(store.context_hash()),
         claim: lease.claim.clone(),
         token: lease.token,
         ttl_ms: millis(lease.ttl),
-        kills: plan.kill_on_loss,
+        kill_on_loss: plan.kill_on_loss,
     };
     let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
     let mut held = nested::outer_locks().to_vec();
@@ -218,8 +218,8 @@ fn held_lock(plan: &RunPlan, store: &Store, lease: &Lease) -> Option<HeldLock> {
         store: store.clone(),
         name: lease.name.clone(),
         claim: lease.claim.clone(),
-        closed_until_ns: (os::now() + lock.min_hold.unwrap_or_default()).as_nanos(),
-        with_failures: !plan.reopen_on_failure,
+        cooldown_end_ns: (os::now() + lock.min_hold.unwrap_or_default()).as_nanos(),
+        failure_is_done: !plan.reopen_on_failure,
         delay_ms: millis(lock.lock_delay),
     })
 }

@@ -54,7 +54,7 @@ pub async fn release_leases(
 ) -> bool {
     report.record_hold_end(now());
     let state = &*report;
-    let starts_cooldown = !report.leaves_open && report.lost.is_none() && now() < cooldown_end;
+    let starts_cooldown = !report.skips_cooldown && report.lost.is_none() && now() < cooldown_end;
     let with_cooldown = |lease: Lease| {
         let is_pending = starts_cooldown && matches!(lease.source, LeaseSource::Own(_));
         (lease.source, PendingCooldown(is_pending.then_some(lease.name)))
@@ -99,7 +99,7 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
         _ => false,
     };
     let has_crashed =
-        (plan.request.is_candidate || was_killed) && has_failed && !report.told_to_end;
+        (plan.request.is_candidate || was_killed) && has_failed && !report.was_signalled;
     let has_crashed = has_crashed || report.timed_out;
     guards.filter(|_| has_crashed).map(|guard| Notice::Abandoned(guard.claim())).collect()
 }
@@ -137,7 +137,7 @@ async fn release(
     let limit =
         RELEASE_TIMEOUT + if cooldown.0.is_some() { guard.remaining() } else { Duration::ZERO };
     let releasing = async {
-        if report.leaves_open {
+        if report.skips_cooldown {
             // The guard's own release would start the cooldown. After this one, it has no effect.
             release_without_cooldown(client, &guard, outages).await
         } else {

@@ -42,10 +42,10 @@ pub struct RunReport {
     pub exit_code: Option<Code>,
     /// True while the job is unfinished, so that the `--min-hold` cooldown does not apply.
     #[serde(skip)]
-    pub leaves_open: bool,
+    pub skips_cooldown: bool,
     /// True once this process has received a terminating signal.
     #[serde(skip)]
-    pub told_to_end: bool,
+    pub was_signalled: bool,
     /// True once the command has reached `--max-runtime`.
     #[serde(skip)]
     pub timed_out: bool,
@@ -54,7 +54,7 @@ pub struct RunReport {
     pub waited: Option<Duration>,
     /// True if other clients held the lock until the wait timed out.
     #[serde(skip)]
-    pub refused: bool,
+    pub was_busy: bool,
     /// The start of the hold.
     #[serde(skip)]
     pub held_since: Option<Instant>,
@@ -73,7 +73,7 @@ impl RunReport {
     /// True if the run exited with `code` because it lost its lock, not by its command or a signal.
     pub fn should_campaign_again(&self, code: Code) -> bool {
         let is_lost = self.lost.is_some() || self.command.is_none();
-        code == exit::LOST && is_lost && !self.told_to_end
+        code == exit::LOST && is_lost && !self.was_signalled
     }
 
     /// Records the length of the hold, unless it never started or is already recorded.

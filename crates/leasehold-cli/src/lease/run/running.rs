@@ -65,7 +65,7 @@ impl RunningCommand<'_> {
                 biased;
                 received = self.signals.next() => self.forward_signal(received, &mut keeper),
                 event = keeper.next_event() => match event {
-                    Some(KeeperEvent::Gone(lost)) => {
+                    Some(KeeperEvent::TreeExited(lost)) => {
                         keeper.wait_for_exit();
                         return self.on_tree_exit(lost);
                     }
@@ -76,10 +76,10 @@ impl RunningCommand<'_> {
                 () = wait_for_inner_runs(pid, &claims), if needs_cleanup => {
                     self.state.leftovers_handled = true;
                     if self.plan.leftovers == Leftovers::Leave {
-                        keeper.send(KeeperRequest::Leave);
+                        keeper.send(KeeperRequest::DetachLeftovers);
                     } else {
                         self.state.leftovers = keeper.process_names();
-                        keeper.send(KeeperRequest::Sweep);
+                        keeper.send(KeeperRequest::KillLeftovers);
                     }
                 }
             }
@@ -88,7 +88,7 @@ impl RunningCommand<'_> {
 
     async fn handle(&mut self, event: KeeperEvent, keeper: &mut KeeperHandle) {
         match event {
-            KeeperEvent::Started(_) | KeeperEvent::Gone(_) => {}
+            KeeperEvent::Started(_) | KeeperEvent::TreeExited(_) => {}
             KeeperEvent::NotStarted(errno) => {
                 self.report.command = Some(CommandOutcome::NotStarted(errno));
                 let command = self.plan.command[0].to_string_lossy();
@@ -106,14 +106,14 @@ impl RunningCommand<'_> {
                 keeper.send(KeeperRequest::Continue);
             }
             KeeperEvent::Exited(code) => self.report.command = Some(CommandOutcome::Exited(code)),
-            KeeperEvent::Killed { signal, in_front, borrowed } => {
+            KeeperEvent::Killed { signal, in_foreground, borrowed } => {
                 let is_interrupt = signal == signals::INTERRUPT;
                 let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
                 self.state.ctrl_c_code =
-                    (is_interrupt && in_front && !self.state.interrupted).then_some(code);
+                    (is_interrupt && in_foreground && !self.state.interrupted).then_some(code);
                 self.report.command = Some(CommandOutcome::Killed(signal));
             }
-            KeeperEvent::Ending => self.on_terminating(),
+            KeeperEvent::Terminating => self.on_terminating(),
             KeeperEvent::TimedOut => {
                 let limit = format_duration(self.plan.max_runtime.unwrap_or_default());
                 let reason = format!("--max-runtime {limit} is reached");
@@ -125,7 +125,7 @@ impl RunningCommand<'_> {
                     print_message("killing the command's remaining processes");
                 }
             }
-            KeeperEvent::Immune(count) => {
+            KeeperEvent::Unkillable(count) => {
                 let is_held = self.report.lost.is_none();
                 let suffix = if is_held { "; the lock is held while they run" } else { "" };
                 print_message(format_args!(
@@ -186,7 +186,7 @@ impl RunningCommand<'_> {
     }
 
     fn forward_signal(&mut self, received: ReceivedSignal, keeper: &mut KeeperHandle) {
-        self.report.told_to_end |= received.is_terminating();
+        self.report.was_signalled |= received.is_terminating();
         self.state.interrupted |= received.signal == signals::INTERRUPT && !received.from_terminal;
         // In a shared group, the terminal has already signalled the command itself.
         if !(self.state.shares_group && received.from_terminal) {
@@ -199,11 +199,11 @@ impl RunningCommand<'_> {
 
     fn on_tree_exit(&mut self, lost: bool) -> Code {
         self.report.ended_at = Some(timestamp());
-        let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
+        let failure_is_done = !self.plan.reopen_on_failure && !self.report.was_signalled;
         let is_done = !lost
             && !self.report.timed_out
-            && self.report.command.is_some_and(|outcome| outcome.is_done(with_failures));
-        self.report.leaves_open &= !is_done;
+            && self.report.command.is_some_and(|outcome| outcome.is_done(failure_is_done));
+        self.report.skips_cooldown &= !is_done;
         if lost && self.report.command.is_none() && !self.state.is_terminating {
             print_message(format_args!(
                 "the lease of {} was too close to its expiry to start the command",
