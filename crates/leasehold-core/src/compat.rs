@@ -13,7 +13,7 @@ impl AccessLease {
     #[doc(hidden)]
     #[deprecated = "renamed to on_reply"]
     pub fn answered(&mut self, number: u64, reply: &AccessReply, terms: (Timing, Duration)) {
-        self.on_reply(number, reply, terms);
+        self.on_reply(number, reply, terms.0, terms.1);
     }
 }
 

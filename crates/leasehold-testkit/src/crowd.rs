@@ -19,7 +19,8 @@ pub struct ContentionStats {
 
 /// Runs `count` clients for `duration`, each in a loop on its own thread.
 pub fn contend(
-    (count, duration): (usize, Duration),
+    count: usize,
+    duration: Duration,
     new_cycle: impl Fn(usize) -> Cycle + Send + Sync,
 ) -> ContentionStats {
     let (new_cycle, end, grants) = (&new_cycle, Instant::now() + duration, &AtomicU64::new(0));

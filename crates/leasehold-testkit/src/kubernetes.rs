@@ -40,7 +40,7 @@ impl Namespace {
 
     /// Sends a request for the Leases of this namespace, and returns the response.
     pub fn leases(&self, method: &str, suffix: &str, body: &str) -> String {
-        self.server.leases(&self.name, [method, suffix, body])
+        self.server.leases(&self.name, method, suffix, body)
     }
 }
 
@@ -116,13 +116,14 @@ impl KubeServer {
     /// Returns the response body if the request fails.
     pub fn call(&self, user: &str, method: &str, path: &str, body: &str) -> Result<String, String> {
         let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
-        self.send(user, [method, kind], path, body)
+        self.send(user, method, kind, path, body)
     }
 
     fn send(
         &self,
         user: &str,
-        [method, kind]: [&str; 2],
+        method: &str,
+        kind: &str,
         path: &str,
         body: &str,
     ) -> Result<String, String> {
@@ -147,7 +148,7 @@ impl KubeServer {
             let (version, kind) = (value("apiVersion"), value("kind").to_lowercase());
             let group = if version == "v1" { "api" } else { "apis" };
             let path = format!("/{group}/{version}/namespaces/{namespace}/{kind}s");
-            let result = self.send("admin", ["POST", "yaml"], &path, object);
+            let result = self.send("admin", "POST", "yaml", &path, object);
             result.unwrap_or_else(|error| panic!("{kind}: {error}"));
         }
     }
@@ -161,7 +162,7 @@ impl KubeServer {
     }
 
     /// Sends a request for the Leases of a namespace as an administrator, and returns the response.
-    pub fn leases(&self, namespace: &str, [method, suffix, body]: [&str; 3]) -> String {
+    pub fn leases(&self, namespace: &str, method: &str, suffix: &str, body: &str) -> String {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases{suffix}");
         self.call("admin", method, &path, body).unwrap_or_else(|error| panic!("{path}: {error}"))
     }

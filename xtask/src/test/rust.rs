@@ -44,10 +44,10 @@ impl GroupRun<'_> {
                     None => tests.push(test),
                 }
             }
-            let lines = self.run_tests((binary, selection), &tests, None)?;
+            let lines = self.run_tests(binary, selection, &tests, None)?;
             if setup.long {
                 let tests = report::long_only_tests(&lines);
-                self.run_tests((binary, selection), &tests, Some("--ignored"))?;
+                self.run_tests(binary, selection, &tests, Some("--ignored"))?;
             }
         }
         if is_empty {
@@ -69,7 +69,8 @@ impl GroupRun<'_> {
     /// Runs the tests with these full names, and returns their output.
     fn run_tests(
         &mut self,
-        scope: (&TestBinary, &Selection),
+        binary: &TestBinary,
+        selection: &Selection,
         tests: &[&str],
         flag: Option<&str>,
     ) -> io::Result<Vec<String>> {
@@ -77,14 +78,14 @@ impl GroupRun<'_> {
         if tests.is_empty() {
             return Ok(Vec::new());
         }
-        let outcome = self.execute(self.command(scope)?.args(flag).args(tests))?;
+        let outcome = self.execute(self.command(binary, selection)?.args(flag).args(tests))?;
         self.record(&outcome, Counts::from_cargo(&outcome.stdout));
         for failed in report::failures(&outcome.stdout) {
             if !report::is_startup_failure(&outcome.stdout, failed) {
                 self.note(&format!("{failed} failed"));
                 continue;
             }
-            let retry = self.execute(self.command(scope)?.args(flag).arg(failed))?;
+            let retry = self.execute(self.command(binary, selection)?.args(flag).arg(failed))?;
             self.result.retries += 1;
             let passed = retry.success() && Counts::from_cargo(&retry.stdout).passed > 0;
             if passed {
@@ -103,7 +104,7 @@ impl GroupRun<'_> {
     }
 
     /// Returns the command for a test binary. The caller appends the test names.
-    fn command(&self, (binary, selection): (&TestBinary, &Selection)) -> io::Result<Command> {
+    fn command(&self, binary: &TestBinary, selection: &Selection) -> io::Result<Command> {
         let root = self.setup.root;
         let mut command = processes::with_default_signals(binary.path.as_os_str());
         command.arg("--exact").current_dir(&binary.package_dir);

@@ -110,8 +110,8 @@ pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error
         let hosts: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let url = format!("redlock://{}", hosts.join(","));
         let runs = (0..options.repeats()).map(|_| {
-            let published = contend((count, duration), |number| textbook_redlock(&ports, number));
-            (contend((count, duration), |_| our_client(&url)), published)
+            let published = contend(count, duration, |number| textbook_redlock(&ports, number));
+            (contend(count, duration, |_| our_client(&url)), published)
         });
         let runs: Vec<_> = runs.collect();
         let median = |values: Vec<f64>| spread(&values).map_or(0.0, |spread| spread.median);

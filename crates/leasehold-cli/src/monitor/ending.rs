@@ -142,8 +142,7 @@ mod tests {
 
     /// Returns a snapshot with one lock and one client per hold. Times are in seconds.
     fn poll(second: u64, holds: impl IntoIterator<Item = u64>, left: u64) -> Snapshot {
-        let lock =
-            |id: u64| lock_with(&id.to_string(), vec![claim(id, 1, [0, left * 1000])], vec![]);
+        let lock = |id: u64| lock_with(&id.to_string(), vec![claim(id, 1, 0, left * 1000)], vec![]);
         let locks = holds.into_iter().map(lock).collect();
         Snapshot { generation: Some("first".into()), ..snapshot(second * 1000, locks) }
     }

@@ -11,7 +11,7 @@ pub fn snapshot(ms: u64, locks: Vec<Inspection>) -> Snapshot {
 }
 
 /// Returns a claim with this age and remaining lease, in milliseconds. Zero means unknown.
-pub fn claim(client: u64, serial: u64, [age, left]: [u64; 2]) -> ClaimInfo {
+pub fn claim(client: u64, serial: u64, age: u64, left: u64) -> ClaimInfo {
     let mut info = ClaimInfo::default();
     info.claim = Some(ClaimId::new(client, serial));
     [info.since, info.lease_left] =

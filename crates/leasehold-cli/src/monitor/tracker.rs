@@ -252,7 +252,7 @@ mod tests {
     }
 
     fn held(serial: u64, token: u64, left_ms: u64) -> Vec<Inspection> {
-        let mut holder = claim(1, serial, [0, left_ms]);
+        let mut holder = claim(1, serial, 0, left_ms);
         holder.token = Token::new(0, token);
         vec![lock_with("a", vec![holder], vec![])]
     }

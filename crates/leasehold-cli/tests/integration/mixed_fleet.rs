@@ -167,7 +167,7 @@ fn take_turns(old: &str, dir: &TestDir, url: &str) {
         let binaries = [old, NEW_BINARY];
         let workers = binaries.map(|program| {
             [(); WORKERS_PER_VERSION]
-                .map(|()| scope.spawn(move || run_worker(program, (dir, url), total)))
+                .map(|()| scope.spawn(move || run_worker(program, dir, url, total)))
         });
         workers.map(|group| group.map(|worker| worker.join().unwrap()).iter().sum::<usize>())
     });
@@ -179,7 +179,7 @@ fn take_turns(old: &str, dir: &TestDir, url: &str) {
 }
 
 /// Increments the counter until all turns are taken. Returns how many turns this worker took.
-fn run_worker(program: &str, (dir, url): (&TestDir, &str), total: &AtomicUsize) -> usize {
+fn run_worker(program: &str, dir: &TestDir, url: &str, total: &AtomicUsize) -> usize {
     let mut own_turns = 0;
     while total.load(Ordering::Relaxed) < TOTAL_TURNS {
         let mut run = Command::new(program);

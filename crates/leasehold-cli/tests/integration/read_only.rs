@@ -19,7 +19,8 @@ fn leasehold(dir: &TestDir, url: &str, args: &[&str]) -> Command {
 /// Checks that monitoring an unused store does not change its `snapshot`, and then that `reader`
 /// sees a holder and a waiter. `grant_access` runs once `writer` has set up the store.
 fn check_read_only<T: PartialEq + Debug>(
-    [writer, reader]: [&str; 2],
+    writer: &str,
+    reader: &str,
     snapshot: impl Fn() -> T,
     grant_access: impl FnOnce(),
 ) {
@@ -37,7 +38,7 @@ fn check_read_only<T: PartialEq + Debug>(
     assert_eq!(stdout_of(writer, &["inspect", "a"]), "a: free\n");
     wait_for("the first line", || dir.read("watch.out").contains("none").then_some(()));
     wait_for("the store", || (serve.metrics().get("leasehold_store_up") == 1.0).then_some(()));
-    let checks = serve.send(("GET", "/doctor"), &["Host: localhost"]).body;
+    let checks = serve.send("GET", "/doctor", &["Host: localhost"]).body;
     assert!(checks.contains("\"error\": null"), "{checks}");
     assert_eq!(snapshot(), before);
 
@@ -62,7 +63,7 @@ fn monitoring_only_reads_sqlite() {
         let names = std::fs::read_dir(dir.path("")).unwrap().map(|file| file.unwrap().file_name());
         names.collect::<std::collections::BTreeSet<_>>()
     };
-    check_read_only([&dir.url(), &dir.url()], files, || {});
+    check_read_only(&dir.url(), &dir.url(), files, || {});
 
     // A database that no process has open has no write-ahead log, and reading creates none.
     let url = format!("sqlite:{}", dir.path("idle.db").display());
@@ -83,7 +84,7 @@ fn monitoring_only_reads_redis() {
     let dir = TestDir::new();
     let server = redis_with_reader(&dir);
     let reader = server.url().replace("//", "//reader:secret@");
-    check_read_only([&server.url(), &reader], || server.keys(), || {});
+    check_read_only(&server.url(), &reader, || server.keys(), || {});
 }
 
 #[test]
@@ -92,7 +93,7 @@ fn monitoring_only_reads_redlock() {
     let servers = [(); 3].map(|()| redis_with_reader(&dir));
     let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port())).join(",");
     let urls = [format!("redlock://{hosts}"), format!("redlock://reader:secret@{hosts}")];
-    check_read_only([&urls[0], &urls[1]], || servers.each_ref().map(Server::keys), || {});
+    check_read_only(&urls[0], &urls[1], || servers.each_ref().map(Server::keys), || {});
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn monitoring_only_reads_postgres_even_as_fallback() {
     let list = dir.output(&["list", "--url", &redis.url(), "--fallback", &server.url()]);
     assert_eq!((code(&list), schemas(), redis.keys()), (0, before, Vec::new()), "{list:?}");
 
-    check_read_only([&server.url(), &reader], schemas, || {
+    check_read_only(&server.url(), &reader, schemas, || {
         let stderr = crate::support::err(&dir.output(&["list", "--url", &reader]));
         assert!(!stderr.contains("INSERT"), "{stderr}");
         server.query(stderr.lines().last().unwrap());
@@ -119,7 +120,7 @@ fn monitoring_only_reads_mysql() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE USER reader; GRANT SELECT ON app.* TO reader");
     let reader = server.url("app").replace("root@", "reader@");
-    check_read_only([&server.url("app"), &reader], || server.query("SHOW TABLES IN app"), || {});
+    check_read_only(&server.url("app"), &reader, || server.query("SHOW TABLES IN app"), || {});
 }
 
 #[test]
@@ -133,7 +134,8 @@ fn monitoring_only_reads_etcd() {
     };
     as_root("role grant-permission --prefix locks read leasehold/");
     check_read_only(
-        [&writer, &reader],
+        &writer,
+        &reader,
         || [as_root("get --prefix leasehold/"), as_root("lease list")],
         || {},
     );
@@ -144,14 +146,14 @@ fn monitoring_only_reads_zookeeper() {
     let server = ZookeeperServer::start();
     let nodes =
         || server.status().lines().find(|line| line.starts_with("Node count")).unwrap().to_owned();
-    check_read_only([&server.url(), &server.url()], nodes, || {});
+    check_read_only(&server.url(), &server.url(), nodes, || {});
 }
 
 #[cfg(feature = "objects")]
 #[test]
 fn monitoring_only_reads_objects() {
     let server = leasehold_testkit::minio::MinioServer::start();
-    check_read_only([&server.url(), &server.url()], || server.get(""), || {});
+    check_read_only(&server.url(), &server.url(), || server.get(""), || {});
 }
 
 #[cfg(feature = "kubernetes")]
@@ -162,6 +164,6 @@ fn monitoring_only_reads_kubernetes() {
         .replace(", create, patch, delete", "");
     server.apply("default", &manifest);
     let reader = server.url_at(server.port(), &server.token_of("default", "leasehold"));
-    let leases = || server.leases("default", ["GET", "", ""]).matches("\"name\"").count();
-    check_read_only([&server.url(), &reader], leases, || {});
+    let leases = || server.leases("default", "GET", "", "").matches("\"name\"").count();
+    check_read_only(&server.url(), &reader, leases, || {});
 }

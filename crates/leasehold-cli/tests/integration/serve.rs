@@ -266,7 +266,7 @@ fn doctor_checks_again_after_store_recovers() {
     let mut server = Server::start(&dir, &[]);
     let env = TestEnv { dir, url: server.url() };
     let serve = env.serve(&[]);
-    let findings = || serve.send(("GET", "/doctor"), &["Host: localhost"]).body;
+    let findings = || serve.send("GET", "/doctor", &["Host: localhost"]).body;
     server.kill();
     assert!(findings().contains("no connection"));
 

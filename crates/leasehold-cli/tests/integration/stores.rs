@@ -287,7 +287,7 @@ fn commands_work_on_objects() {
 fn commands_work_on_kubernetes() {
     let server = KubeServer::start();
     check_commands(&server.url());
-    let leases = server.leases("default", ["GET", "", ""]);
+    let leases = server.leases("default", "GET", "", "");
     assert!(!leases.contains("doctor"), "{leases}");
     check_wait_timeout(&server.url(), |signal| server.signal(signal));
 }

@@ -269,7 +269,8 @@ impl AccessLease {
         &mut self,
         number: u64,
         reply: &AccessReply,
-        (timing, duration): (Timing, Duration),
+        timing: Timing,
+        duration: Duration,
     ) {
         let Some(sent_at) = self.sent_at.take_if(|_| number == self.last_request) else { return };
         if !reply.granted {

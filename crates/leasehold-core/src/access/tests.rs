@@ -81,7 +81,7 @@ impl SearchState {
         for id in 0..self.processes.len() {
             self.access_steps(variant, id, &mut states);
             for store in 0..2 {
-                self.claim_steps(variant, (id, store), &mut states);
+                self.claim_steps(variant, id, store, &mut states);
             }
             if self.processes[id].hold.is_some() {
                 states.push(self.with(id, |process| process.hold = None));
@@ -184,7 +184,7 @@ impl SearchState {
                 if variant == Variant::CountFromReply {
                     process.lease.sent_at = Some(NOW);
                 }
-                process.lease.on_reply(*number, reply, (TIMING, ACCESS_TTL));
+                process.lease.on_reply(*number, reply, TIMING, ACCESS_TTL);
             }));
         }
     }
@@ -206,7 +206,8 @@ impl SearchState {
     fn claim_steps(
         &self,
         variant: Variant,
-        (id, store): (usize, usize),
+        id: usize,
+        store: usize,
         states: &mut Vec<SearchState>,
     ) {
         let process = &self.processes[id];
@@ -311,7 +312,7 @@ impl SearchState {
 }
 
 /// Visits every reachable state. Returns the first violation and the number of states.
-fn search(variant: Variant, (lock_ttl, max_late): (u8, u8)) -> (Option<&'static str>, usize) {
+fn search(variant: Variant, lock_ttl: u8, max_late: u8) -> (Option<&'static str>, usize) {
     let start = SearchState { lock_ttl, max_late, ..SearchState::default() };
     // Store only hashes: the states themselves would take gigabytes.
     let hasher = RandomState::new();
@@ -334,7 +335,7 @@ fn search(variant: Variant, (lock_ttl, max_late): (u8, u8)) -> (Option<&'static 
 #[test]
 fn protocol_never_allows_two_holders() {
     // Leases of 2 ticks, or late requests, give 10 times as many states and no violation.
-    let (broken, states) = search(Variant::Protocol, (1, 0));
+    let (broken, states) = search(Variant::Protocol, 1, 0);
     assert_eq!(broken, None);
     assert!(states > 100_000, "only {states} states were searched");
 }
@@ -350,7 +351,7 @@ fn every_weakened_protocol_is_caught() {
         (Variant::AcceptOldEpochs, "token decreased"),
     ];
     for (variant, expected) in weaker {
-        assert_eq!(search(variant, (2, 0)).0, Some(expected), "{variant:?}");
+        assert_eq!(search(variant, 2, 0).0, Some(expected), "{variant:?}");
     }
 }
 

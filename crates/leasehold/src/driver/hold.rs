@@ -59,7 +59,8 @@ pub(crate) struct HoldState {
 impl ActiveHold {
     pub(super) fn new(
         queue: &Arc<LockQueue>,
-        (claim, token): (ClaimId, Token),
+        claim: ClaimId,
+        token: Token,
         now: Instant,
     ) -> Arc<ActiveHold> {
         let state = HoldState {

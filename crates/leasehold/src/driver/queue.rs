@@ -290,11 +290,11 @@ impl QueueStep<'_> {
     fn handle_event(&mut self, event: QueueEvent<WaitingTask, Error>) {
         match event {
             QueueEvent::Granted { task, claim, token } => {
-                let hold = ActiveHold::new(self.queue, (claim, token), self.now);
+                let hold = ActiveHold::new(self.queue, claim, token, self.now);
                 let waited = self.now.since(task.joined_at);
                 hold.lock().waited = waited;
                 self.set_hold(claim, Some(Arc::clone(&hold)));
-                self.report(claim, (waited, None), EventKind::Granted(token));
+                self.report(claim, waited, None, EventKind::Granted(token));
                 self.effects.results.push((task, Ok(hold)));
             }
             QueueEvent::Failed { task, why: reason } => {
@@ -380,7 +380,7 @@ impl QueueStep<'_> {
         let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else { return };
         match &claim.hold {
             Some(hold) => self.report_hold(hold, kind),
-            None => self.report(id, (self.now.since(claim.started_at), None), kind),
+            None => self.report(id, self.now.since(claim.started_at), None, kind),
         }
     }
 
@@ -390,20 +390,21 @@ impl QueueStep<'_> {
         }
         let prepared = hold.lock().prepare_report(kind, self.now);
         if let Some((held_for, release_latency, kind)) = prepared {
-            self.report(hold.claim, (held_for, release_latency), kind);
+            self.report(hold.claim, held_for, release_latency, kind);
         }
     }
 
     fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
         if let Some(claim) = self.state.last_claim {
-            self.report(claim, (self.now.since(joined_at), None), kind);
+            self.report(claim, self.now.since(joined_at), None, kind);
         }
     }
 
     fn report(
         &self,
         claim: ClaimId,
-        (elapsed, release_latency): (Duration, Option<Duration>),
+        elapsed: Duration,
+        release_latency: Option<Duration>,
         kind: EventKind,
     ) {
         if !self.driver.observers.is_empty() {

@@ -102,18 +102,22 @@ impl Fence {
     /// written. Other writers of the same resource wait until the transaction ends.
     pub fn sql(self, resource: impl Into<String>) -> SqlFence {
         let (create_table, sql) = (include_str!("table.sql"), include_str!("write.sql"));
-        self.statement(resource.into(), (create_table, sql))
+        self.statement(resource.into(), create_table, sql)
     }
 
     /// Like [`Fence::sql`], for MySQL 8.0.16 or newer and MariaDB.
     pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
         let (create_table, sql) =
             (include_str!("mysql_table.sql"), include_str!("mysql_write.sql"));
-        self.statement(resource.into(), (create_table, sql))
+        self.statement(resource.into(), create_table, sql)
     }
 
-    fn statement(self, resource: String, text: (&'static str, &'static str)) -> SqlFence {
-        let (create_table, sql) = text;
+    fn statement(
+        self,
+        resource: String,
+        create_table: &'static str,
+        sql: &'static str,
+    ) -> SqlFence {
         let (token, claim) = (self.token.as_i64(), self.claim.to_string());
         SqlFence { create_table, sql, resource, token, claim }
     }

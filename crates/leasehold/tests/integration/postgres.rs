@@ -362,8 +362,8 @@ async fn unknown_error_code_is_retried() {
                    $$BEGIN RAISE EXCEPTION 'odd' USING ERRCODE = '25P04'; END$$;
                  CREATE TRIGGER odd BEFORE INSERT OR UPDATE ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION odd()";
     let query = |sql: &str| drop(server.query(sql));
-    let during = (|| query(create_sql), || query("DROP FUNCTION odd CASCADE"));
-    scenarios::retry_unknown_error(&server.url(), "25P04", during).await;
+    let (begin, end) = (|| query(create_sql), || query("DROP FUNCTION odd CASCADE"));
+    scenarios::retry_unknown_error(&server.url(), "25P04", begin, end).await;
 }
 
 #[tokio::test]

@@ -86,7 +86,7 @@ async fn hand_off_takes_two_requests_after_first_contention() {
         one.release("r", holder).await.unwrap();
         other.recv_grant(waiter).await;
         (holder, waiter) = (waiter, one.new_id());
-        assert!(matches!(one.claim("r", waiter, (1, true)).await.unwrap(), ClaimReply::Queued(_)));
+        assert!(matches!(one.claim("r", waiter, 1, true).await.unwrap(), ClaimReply::Queued(_)));
         std::mem::swap(&mut one, &mut other);
     }
     let requests = call_counts(&server);
@@ -107,12 +107,12 @@ async fn pushed_grant_has_latest_request_number_and_higher_token() {
     let (holder, token) = first.hold("r").await;
     let (waiter, req_no) = second.enqueue("r").await;
     assert!(matches!(
-        second.claim("r", waiter, (req_no.0 + 5, true)).await.unwrap(),
+        second.claim("r", waiter, req_no.0 + 5, true).await.unwrap(),
         ClaimReply::Queued(_)
     ));
     // A late request changes nothing.
     assert!(matches!(
-        second.claim("r", waiter, (req_no.0 + 2, true)).await.unwrap(),
+        second.claim("r", waiter, req_no.0 + 2, true).await.unwrap(),
         ClaimReply::Queued(_)
     ));
     first.release("r", holder).await.unwrap();
@@ -127,15 +127,15 @@ async fn foreign_lock_without_expiry_excludes_claims() {
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["SET", "leasehold:r", "somebody else"]);
     let claim = client.new_id();
-    let reply = client.claim("r", claim, (1, false)).await.unwrap();
+    let reply = client.claim("r", claim, 1, false).await.unwrap();
     let ClaimReply::Busy(contention) = reply else { panic!("{reply:?}") };
     assert_eq!((contention.by, contention.lease_left), (None, None));
     let inspection =
         client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some("somebody else"));
-    assert!(matches!(client.claim("r", claim, (2, true)).await.unwrap(), ClaimReply::Queued(_)));
+    assert!(matches!(client.claim("r", claim, 2, true).await.unwrap(), ClaimReply::Queued(_)));
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(client.claim("r", claim, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
+    assert!(matches!(client.claim("r", claim, 3, true).await.unwrap(), ClaimReply::Granted(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +192,7 @@ async fn foreign_value_that_resembles_claim_id_is_not_modified() {
         client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some(foreign));
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(client.claim("r", waiter, (3, true)).await.unwrap(), ClaimReply::Granted(_)));
+    assert!(matches!(client.claim("r", waiter, 3, true).await.unwrap(), ClaimReply::Granted(_)));
     assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
     assert!(residue(&server).is_empty());
 }
@@ -211,10 +211,7 @@ async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     other.hold("ours").await;
     let waiter = contended_claim("ours").await;
     let (holder, _) = other.hold("ours").await;
-    assert!(matches!(
-        client.claim("ours", waiter, (1, true)).await.unwrap(),
-        ClaimReply::Queued(_)
-    ));
+    assert!(matches!(client.claim("ours", waiter, 1, true).await.unwrap(), ClaimReply::Queued(_)));
     assert_eq!(other.release("ours", holder).await.unwrap(), ReleaseReply::Released);
     let renewal = client.renew("ours", waiter).await.unwrap();
     assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
@@ -224,7 +221,7 @@ async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     let waiter = contended_claim("theirs").await;
     for foreign in ["0a1b2c3d4e5f60718293a4b5c6d7e8f9", "anything"] {
         server.query::<()>(&["SET", "leasehold:theirs", foreign]);
-        let reply = client.claim("theirs", waiter, (1, true)).await.unwrap();
+        let reply = client.claim("theirs", waiter, 1, true).await.unwrap();
         assert!(matches!(reply, ClaimReply::Queued(_)), "{reply:?}");
         assert_eq!(server.query::<String>(&["GET", "leasehold:theirs"]), foreign);
     }
@@ -252,8 +249,8 @@ async fn key_of_wrong_type_is_config_error() {
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["HSET", "leasehold:r", "a", "b"]);
     // A waiter gets this error from its second request, which would queue and is sent at once.
-    for attempt in [(1, false), (2, true)] {
-        let error = client.claim("r", client.new_id(), attempt).await.unwrap_err();
+    for (number, wait) in [(1, false), (2, true)] {
+        let error = client.claim("r", client.new_id(), number, wait).await.unwrap_err();
         assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Config, false), "{error}");
         assert_eq!(error.resource(), Some(&name("r")));
     }
@@ -277,7 +274,7 @@ async fn acl_error_names_missing_permission() {
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let error = match Client::try_open(&url).await {
             Err(error) => error,
-            Ok(client) => client.claim("r", client.new_id(), (req_no, false)).await.unwrap_err(),
+            Ok(client) => client.claim("r", client.new_id(), req_no, false).await.unwrap_err(),
         };
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
         let is_named = missing.iter().any(|missing| error.to_string().contains(missing));
@@ -350,7 +347,7 @@ async fn acl_without_pubsub_falls_back_to_polling() {
         let (holder, _) = first.hold("r").await;
         let (waiter, req_no) = second.enqueue("r").await;
         assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
-        let reply = second.claim("r", waiter, (req_no.0 + 1, true)).await.unwrap();
+        let reply = second.claim("r", waiter, req_no.0 + 1, true).await.unwrap();
         assert!(matches!(reply, ClaimReply::Granted(_)), "{user}: {reply:?}");
         second.release("r", waiter).await.unwrap();
     }
@@ -559,12 +556,7 @@ async fn only_detached_holds_stay_listed_after_close() {
         names().await.into_iter().map(|(resource, ..)| resource).collect();
     assert_eq!(resources, [name("kept")]);
     assert_eq!(
-        first
-            .engine
-            .claim(first.claim_req("x", first.new_id(), (1, true)))
-            .await
-            .unwrap_err()
-            .kind(),
+        first.engine.claim(first.claim_req("x", first.new_id(), 1, true)).await.unwrap_err().kind(),
         ErrorKind::Unavailable
     );
     assert_eq!(second.release("kept", detached).await.unwrap(), ReleaseReply::Released);
@@ -600,7 +592,7 @@ async fn dropped_claims_leave_no_keys_after_release() {
         for resource in ["held", "free"] {
             let claim = client.new_id();
             let req_no = 1 + u32::try_from(index % 2).unwrap();
-            let reply = client.claim(resource, claim, (req_no, true));
+            let reply = client.claim(resource, claim, req_no, true);
             // Dropped before its first poll, after it, or while in flight.
             let _ = tokio::time::timeout(Duration::from_micros(index * 3), reply).await;
             client.release_with(resource, claim, req_no == 1).await.unwrap();
@@ -650,14 +642,14 @@ fn request_can_be_polled_without_runtime() {
     let client = runtime.block_on(Client::open(&server.url()));
     // The runtime that connected is not running, so the engine must not use its connection.
     let claim = client.new_id();
-    let reply = block_on(client.engine.claim(client.claim_req("r", claim, (1, true)))).unwrap();
+    let reply = block_on(client.engine.claim(client.claim_req("r", claim, 1, true))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
     let release =
         Request { awaited: true, ..client.request("r", claim, Operation::Release(NO_COOLDOWN)) };
     assert_eq!(block_on(client.engine.release(release)).unwrap(), ReleaseReply::Released);
     drop(runtime);
     let reply =
-        block_on(client.engine.claim(client.claim_req("r", client.new_id(), (1, true)))).unwrap();
+        block_on(client.engine.claim(client.claim_req("r", client.new_id(), 1, true))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
     let connections = || {
         server

@@ -176,7 +176,7 @@ async fn pushed_grant_with_token_below_floor_is_not_accepted() {
         _ => None,
     };
     assert_eq!(second.recv("the hint to retry", filter).await, waiter);
-    assert!(token_of(second.claim("r", waiter, (req_no.0 + 1, true)).await.unwrap()) > old_token);
+    assert!(token_of(second.claim("r", waiter, req_no.0 + 1, true).await.unwrap()) > old_token);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +192,7 @@ async fn nothing_is_granted_while_store_clock_is_behind_tokens() {
     server.query::<()>(&["DEL", COUNTER_KEY]);
     let claim = client.new_id();
     for req_no in 1..=2 {
-        let error = client.claim("r", claim, (req_no, true)).await.unwrap_err();
+        let error = client.claim("r", claim, req_no, true).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
@@ -212,7 +212,7 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
     let (waiter, _) = second.enqueue("r").await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
     for req_no in 1..=2 {
-        let error = first.claim("s", first.new_id(), (req_no, true)).await.unwrap_err();
+        let error = first.claim("s", first.new_id(), req_no, true).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
@@ -242,7 +242,7 @@ async fn replica_is_unavailable_with_reason() {
     assert_eq!(client.renew("r", claim).await.unwrap_err().kind(), ErrorKind::Unavailable);
     for error in [
         client.renew("r", claim).await.unwrap_err(),
-        client.claim("s", client.new_id(), (1, true)).await.unwrap_err(),
+        client.claim("s", client.new_id(), 1, true).await.unwrap_err(),
     ] {
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
@@ -294,8 +294,8 @@ async fn server_with_too_few_replicas_is_unavailable() {
     let (claim, _) = client.hold("held").await;
     server.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     for error in [
-        client.claim("r", client.new_id(), (1, true)).await.unwrap_err(),
-        client.claim("r", client.new_id(), (2, true)).await.unwrap_err(),
+        client.claim("r", client.new_id(), 1, true).await.unwrap_err(),
+        client.claim("r", client.new_id(), 2, true).await.unwrap_err(),
         client.renew("held", claim).await.unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");

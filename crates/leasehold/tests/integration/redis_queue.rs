@@ -56,7 +56,7 @@ async fn overtaking_holder_hands_off_after_waiter_heartbeat() {
     // Simulates an expired lease. The new client uses native commands, which ignore the queue.
     server.query::<u64>(&["DEL", "leasehold:r"]);
     let (overtaker, _) = newcomer.hold("r").await;
-    let heartbeat = client.claim("r", waiter, (2, true)).await.unwrap();
+    let heartbeat = client.claim("r", waiter, 2, true).await.unwrap();
     assert!(matches!(heartbeat, ClaimReply::Queued(_)), "{heartbeat:?}");
     assert_eq!(newcomer.release("r", overtaker).await.unwrap(), ReleaseReply::Released);
     let renewal = client.renew("r", waiter).await.unwrap();
@@ -87,7 +87,7 @@ async fn late_waiters_are_skipped_in_bounded_steps_and_keep_order() {
         client.enqueue("r").await;
         server.query::<u64>(&["DEL", &queue_key()]);
         for serial in 1..=waiters {
-            enqueue(&server, serial, (30_000_000, 90_000_000));
+            enqueue(&server, serial, 30_000_000, 90_000_000);
         }
         for key in [queue_key(), places_key()] {
             server.query::<()>(&["PEXPIRE", &key, "40000"]);
@@ -127,7 +127,7 @@ async fn queue_outlives_latest_entry_by_ttl_but_expires() {
         if is_new {
             waiter = Some(client.enqueue("r").await.0);
         } else {
-            client.claim("r", waiter.unwrap(), (3, true)).await.unwrap();
+            client.claim("r", waiter.unwrap(), 3, true).await.unwrap();
         }
         assert!(expiry() >= before + entry_ttl + ttl, "{before} {}", expiry());
         assert!(expiry() <= now_us(&server) + 2 * entry_ttl + ttl + 1_000_000, "{}", expiry());
@@ -145,7 +145,7 @@ async fn waiters_keep_order_after_pause_longer_than_entry_ttl() {
     client.hold("r").await;
     let entry_ttl = std::time::Duration::from_millis(200);
     let send_claim = async |claim, req_no| {
-        let mut request = client.claim_req("r", claim, (req_no, true));
+        let mut request = client.claim_req("r", claim, req_no, true);
         (request.terms.place_life, request.terms.place_margin) = (entry_ttl, entry_ttl / 3);
         assert!(matches!(client.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
     };
@@ -194,7 +194,7 @@ async fn waiters_rejoin_evicted_queue() {
         server.query::<()>(&["DEL", &lost_key]);
         for claim in [second, first] {
             assert!(matches!(
-                client.claim("r", claim, (req_no.0 + 1, true)).await.unwrap(),
+                client.claim("r", claim, req_no.0 + 1, true).await.unwrap(),
                 ClaimReply::Queued(_)
             ));
         }
@@ -208,7 +208,7 @@ async fn waiters_rejoin_evicted_queue() {
 }
 
 /// Queues a claim whose entry has `remaining` µs left, and needs `margin` µs to be granted.
-fn enqueue(server: &RedisServer, serial: u64, (remaining, margin): (u64, u64)) {
+fn enqueue(server: &RedisServer, serial: u64, remaining: u64, margin: u64) {
     let (id, expiry) = (ClaimId::new(1, serial).to_string(), now_us(server) + remaining);
     server.query::<u64>(&["RPUSH", &queue_key(), &id]);
     server.query::<u64>(&["HSET", &places_key(), &id, &format!("1 {expiry} {margin} 0 0")]);

@@ -198,13 +198,13 @@ async fn lua_5_4_compares_request_numbers_as_numbers() {
     let (waiter, _) = second.enqueue("a").await;
 
     for number in [9, 10] {
-        second.claim("a", waiter, (number, true)).await.unwrap();
+        second.claim("a", waiter, number, true).await.unwrap();
     }
     let renewal = leasehold::engine::Operation::Renew { detached: false, tokens: 3 };
     first.engine.renew(first.request("a", holder, renewal)).await.unwrap();
     first.release("a", holder).await.unwrap();
 
     assert_eq!(second.recv_grant(waiter).await.bound, LeaseSpan::FromClaim(ReqNo(10)));
-    let reply = second.claim("a", waiter, (11, true)).await.unwrap();
+    let reply = second.claim("a", waiter, 11, true).await.unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)), "{reply:?}");
 }

@@ -162,13 +162,13 @@ mod tests {
 
     fn lock(name: &str, holders: &[IdAge], waiters: &[IdAge]) -> Inspection {
         let infos =
-            |ages: &[IdAge]| ages.iter().map(|it| claim(it.0, it.1, [it.1 * 1000, 0])).collect();
+            |ages: &[IdAge]| ages.iter().map(|it| claim(it.0, it.1, it.1 * 1000, 0)).collect();
         lock_with(name, infos(holders), infos(waiters))
     }
 
     /// Returns each cycle's locks. Clients below 10 are blocked. `nested` has (outer, inner) pairs.
     fn cycles(locks: Vec<Inspection>, nested: &[(u64, u64)]) -> Vec<String> {
-        let info = |client| claim(client, 1, [0, 0]);
+        let info = |client| claim(client, 1, 0, 0);
         let inside = nested.iter().map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), info(it.1)));
         let notices = inside.chain((0..10).map(|client| (Notice::Blocked, info(client)))).collect();
         let snapshot = Snapshot { notices, ..snapshot(1_000_000, locks) };

@@ -166,7 +166,7 @@ mod tests {
 
     /// Returns a hold of `name` that lasted from second `from` to second `to`.
     fn hold(name: &str, from: u64, to: u64) -> EndedClaim {
-        let lock = lock_with(name, vec![claim(1, from, [0, 0])], vec![]);
+        let lock = lock_with(name, vec![claim(1, from, 0, 0)], vec![]);
         let mut tracker = Tracker::new(Duration::from_secs(1));
         tracker.update(&snapshot(from * 1000, vec![lock]));
         tracker.update(&snapshot(to * 1000, vec![])).remove(0)

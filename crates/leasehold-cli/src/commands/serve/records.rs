@@ -363,7 +363,7 @@ mod tests {
     use leasehold::ClaimId;
 
     fn lock(holder: Option<u64>, waiters: u64) -> Vec<Inspection> {
-        let new_claim = |serial| claim(1, serial, [0, 0]);
+        let new_claim = |serial| claim(1, serial, 0, 0);
         let waiters = (1000..1000 + waiters).map(new_claim).collect();
         vec![lock_with("a", Vec::from_iter(holder.map(new_claim)), waiters)]
     }

@@ -245,7 +245,7 @@ mod tests {
     use leasehold::Inspection;
 
     fn lock(name: &str, age: u64, waiters: u64) -> Inspection {
-        let new_claim = |serial| claim(1, serial, [age * 1000, 0]);
+        let new_claim = |serial| claim(1, serial, age * 1000, 0);
         lock_with(name, vec![new_claim(0)], (1..=waiters).map(new_claim).collect())
     }
 

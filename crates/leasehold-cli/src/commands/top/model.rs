@@ -329,7 +329,7 @@ mod tests {
     use leasehold::{ClaimInfo, ClientInfo};
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
-        let mut holder = claim(1, age, [age * 1000, 0]);
+        let mut holder = claim(1, age, age * 1000, 0);
         holder.about =
             Some(ClientInfo { host: "Host-7".into(), pid: 7, program: "p".into(), label: None });
         lock_with(name, vec![holder], vec![ClaimInfo::default(); waiters])

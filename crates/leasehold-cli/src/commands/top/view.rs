@@ -306,7 +306,7 @@ mod tests {
     use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
     fn lock(name: &str, waiters: usize) -> Inspection {
-        let mut info = claim(0xabcd << 48, 0x1234, [75_000, 20_000]);
+        let mut info = claim(0xabcd << 48, 0x1234, 75_000, 20_000);
         info.token = Token::new(0, 1_764_000_000_000_042);
         let (host, label) = ("h\u{1b}[31m".into(), Some("l\n".into()));
         info.about = Some(ClientInfo { host, pid: 7, program: "p".into(), label });

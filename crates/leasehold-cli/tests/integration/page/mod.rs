@@ -291,7 +291,7 @@ fn force_release_is_rejected_if_holder_changed() {
         (format!("Host: {}", serve.address), format!("Authorization: Bearer {TOKEN}"));
     let release = |holders: &str| {
         let path = format!("/release?name=order%3A1&by=Ann&now=true&holders={holders}");
-        serve.send(("POST", &path), &[&host, &token]).status
+        serve.send("POST", &path, &[&host, &token]).status
     };
 
     assert_eq!(release("00000000000000010000000000000002"), 409);
@@ -309,7 +309,7 @@ fn cross_site_requests_are_rejected() {
     let own_host = format!("Host: {}", serve.address);
     let token = format!("Authorization: Bearer {TOKEN}");
     let release = "/release?name=order%3A1&by=Ann";
-    let status = |method, path, headers: &[&str]| serve.send((method, path), headers).status;
+    let status = |method, path, headers: &[&str]| serve.send(method, path, headers).status;
     let evil_host = "Host: evil.example";
     for path in ["/", "/page.js", "/events", "/doctor"] {
         assert_eq!(status("GET", path, &[evil_host]), 403, "{path}");
@@ -328,7 +328,7 @@ fn cross_site_requests_are_rejected() {
     // A proxy on this host forwards requests from other hosts.
     assert_eq!(status("GET", "/doctor", &[&own_host, "X-Forwarded-For: 10.0.0.7"]), 401);
     assert_eq!(status("GET", "/doctor", &[&own_host, "X-Forwarded-For: 10.0.0.7", &token]), 200);
-    let page = serve.send(("GET", "/"), &[&own_host]);
+    let page = serve.send("GET", "/", &[&own_host]);
     let head = page.head.to_lowercase();
     assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self'"));
     assert!(!page.body.contains("<script>") && !page.body.contains(" style="), "inline code");
@@ -340,7 +340,7 @@ fn force_release_requires_allow_release() {
     let serve = env.serve(&["--token-file", "token"]);
     let (host, token) =
         (format!("Host: {}", serve.address), format!("Authorization: Bearer {TOKEN}"));
-    let response = serve.send(("POST", "/release"), &[&host, &token]);
+    let response = serve.send("POST", "/release", &[&host, &token]);
     assert_eq!(response.status, 403);
     assert!(response.body.contains("--allow-release"), "{response:?}");
 }

@@ -38,13 +38,13 @@ fn dashboard_routes_and_data_are_served() {
     let held = stdout_json(&place.output(&split_args("acquire a --ttl 1h --json")));
     let claim = held["claim"].as_str().unwrap();
     let mut served = start_serve(&place);
-    let get = |path: &str| served.send(("GET", path), &[HOST, TOKEN]);
+    let get = |path: &str| served.send("GET", path, &[HOST, TOKEN]);
 
     for path in split_args("/ /page.css /page.js /release.js /show.js /stream.js /timeline.js") {
         assert_eq!(get(path).status, 200, "{path}");
     }
-    assert_eq!(served.send(("GET", "/"), &["Host: unknown.test"]).status, 403);
-    assert_eq!(served.send(("GET", "/doctor"), &[HOST]).status, 401);
+    assert_eq!(served.send("GET", "/", &["Host: unknown.test"]).status, 403);
+    assert_eq!(served.send("GET", "/doctor", &[HOST]).status, 401);
     let doctor: Value = serde_json::from_str(&get("/doctor").body).unwrap();
     assert_keys(&doctor, "title findings error");
     assert_eq!(doctor["allows_release"], true);
@@ -79,10 +79,10 @@ fn release_route_revokes_lock() {
     first_event(&served, "/events?lock=a", claim);
     let post = |query: &str| {
         let path = format!("/release?name=a&{query}");
-        served.send(("POST", path.as_str()), &[HOST, TOKEN]).status
+        served.send("POST", path.as_str(), &[HOST, TOKEN]).status
     };
 
-    assert_eq!(served.send(("POST", "/release?name=a&by=me"), &[HOST]).status, 401);
+    assert_eq!(served.send("POST", "/release?name=a&by=me", &[HOST]).status, 401);
     assert_eq!((post("by="), post("by=me&holders=other")), (400, 409));
     assert_eq!(post(&format!("by=me&holders={claim}")), 200);
     assert_eq!(place.inspect("a")["holders"][0]["state"], "revoked");

@@ -80,11 +80,11 @@ impl ServeProcess {
     }
 
     pub fn request(&self, method: &str, path: &str) -> HttpResponse {
-        self.send((method, path), &["Host: a"])
+        self.send(method, path, &["Host: a"])
     }
 
     /// Reads until the connection closes, so it must not be used for an event stream.
-    pub fn send(&self, (method, path): (&str, &str), headers: &[&str]) -> HttpResponse {
+    pub fn send(&self, method: &str, path: &str, headers: &[&str]) -> HttpResponse {
         let mut socket = TcpStream::connect(self.address).unwrap();
         socket.set_read_timeout(Some(super::STEP_TIMEOUT)).unwrap();
         let headers = headers.join("\r\n");

@@ -262,7 +262,7 @@ impl Etcd {
             .rev()
             .find_map(|response| response.range)
             .unwrap_or_default();
-        self.to_stored(name, &current.kvs, (revision, Duration::ZERO)).await.map(Err)
+        self.to_stored(name, &current.kvs, revision, Duration::ZERO).await.map(Err)
     }
 
     /// Joins a record, which is at least `age` old, with the queue entries appended to it.
@@ -270,7 +270,8 @@ impl Etcd {
         &self,
         name: &ResourceName,
         kvs: &[KeyValue],
-        (revision, age): (i64, Duration),
+        revision: i64,
+        age: Duration,
     ) -> Result<Stored, Error> {
         let (key, now) = (self.record_key(name.as_str()), leases::now(&self.world));
         let Some(record) = kvs.iter().find(|kv| kv.key == key.as_bytes()) else {
@@ -364,7 +365,7 @@ impl RecordStore for Etcd {
             || self.leases.retention(name, text).unwrap_or(Retention::AtLeast(Duration::ZERO));
         Ok(match self.write(name, (!text.is_empty()).then(keep), request).await? {
             Ok(version) => {
-                self.leases.on_write(name, text, (version, sent_at));
+                self.leases.on_write(name, text, version, sent_at);
                 Write::Done(version)
             }
             Err(stored) if entry.is_empty() => Write::Conflict(stored),
@@ -419,7 +420,7 @@ impl RecordStore for Etcd {
             .or((!change.notifications.is_empty()).then_some(Retention::AtLeast(Duration::ZERO)));
         Ok(match self.write(name, keep, request).await? {
             Ok(version) => {
-                self.leases.on_write(name, &text, (version, change.time_base.unwrap_or(sent_at)));
+                self.leases.on_write(name, &text, version, change.time_base.unwrap_or(sent_at));
                 Write::Done(version)
             }
             Err(stored) => Write::Conflict(stored),
@@ -430,7 +431,7 @@ impl RecordStore for Etcd {
         let (kvs, revision) =
             self.read_range(prefix_range(&self.record_key(name.as_str()))).await?;
         let age = self.cooldown_age(name, &kvs).await;
-        self.to_stored(name, &kvs, (revision, age)).await
+        self.to_stored(name, &kvs, revision, age).await
     }
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
@@ -455,7 +456,7 @@ impl RecordStore for Etcd {
             records.filter_map(|kvs| Some((ResourceName::stored(&lock_name(&kvs[0])).ok()?, kvs)));
         let stored = records.map(|(name, kvs)| async move {
             let age = self.cooldown_age(&name, kvs).await;
-            Ok((name.as_str().to_owned(), self.to_stored(&name, kvs, (revision, age)).await?))
+            Ok((name.as_str().to_owned(), self.to_stored(&name, kvs, revision, age).await?))
         });
         try_join_all(stored).await
     }

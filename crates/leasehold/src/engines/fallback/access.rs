@@ -47,7 +47,7 @@ impl Shared {
     fn next_step(&self, state: &mut State, due: Instant) -> Next {
         let now = self.runtime().now();
         if self.is_failing_back(state, now) {
-            return self.next_failback_step(state, (now, due));
+            return self.next_failback_step(state, now, due);
         }
         let no_holds = self.holds_no_lock(state, now);
         let has_waiters = !state.waiting.is_empty();
@@ -87,7 +87,7 @@ impl Shared {
 
     /// During a failback, each process gives up its access lease as soon as it holds no lock. The
     /// store can change once the last process has done so.
-    fn next_failback_step(&self, state: &mut State, (now, due): (Instant, Instant)) -> Next {
+    fn next_failback_step(&self, state: &mut State, now: Instant, due: Instant) -> Next {
         let (no_holds, has_waiters) = (self.holds_no_lock(state, now), !state.waiting.is_empty());
         let has_left = state.lease.access(now).is_none();
         if no_holds && (!has_left || (has_waiters && now >= due)) {
@@ -178,8 +178,7 @@ impl Shared {
         let (now, timeouts) = (self.runtime().now(), self.params.timeouts);
         let mut due = now + timeouts.probe_interval();
         if let Ok(reply) = &reply {
-            let terms = (self.params.timing, timeouts.access_lease);
-            state.lease.on_reply(request.number, reply, terms);
+            state.lease.on_reply(request.number, reply, self.params.timing, timeouts.access_lease);
             self.schedule_failback(&mut state, reply);
             match request.wish {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
@@ -258,7 +257,7 @@ impl Shared {
                 Route::Forward(which) => self.store(which).and_then(|store| {
                     let reply =
                         store.send(crate::engine::Request { awaited: false, ..request.clone() })?;
-                    Some(self.translate_reply(state, (which, request.claim), reply))
+                    Some(self.translate_reply(state, which, request.claim, reply))
                 }),
             };
             if let Some(reply) = reply {

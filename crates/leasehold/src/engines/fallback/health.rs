@@ -56,7 +56,8 @@ impl Health {
         &mut self,
         result: Result<(), Error>,
         now: Instant,
-        (timeout, recovery): (Duration, Duration),
+        timeout: Duration,
+        recovery: Duration,
     ) {
         *self = match (std::mem::replace(self, Health::Up), result) {
             (Health::Up | Health::Failing(..), Ok(())) => Health::Up,
@@ -89,7 +90,8 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
         shared.state().health.on_probe(
             result,
             shared.runtime().now(),
-            (timeouts.failure_timeout(), timeouts.recovery_period()),
+            timeouts.failure_timeout(),
+            timeouts.recovery_period(),
         );
         shared.lease_wakeup.notify_one();
         shared.runtime().sleep(timeouts.probe_interval()).await;

@@ -424,7 +424,7 @@ impl Shared {
             return Some(request.refuse(self.state().health.error()));
         };
         let (claim, reply) = (request.claim, store.send(request)?);
-        Some(self.translate_reply(&mut self.state(), (which, claim), reply))
+        Some(self.translate_reply(&mut self.state(), which, claim, reply))
     }
 
     fn reply(&self, request: &Request, reply: Reply) {

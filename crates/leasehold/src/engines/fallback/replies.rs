@@ -18,7 +18,7 @@ impl Shared {
         let _deferred = DeferEvents::new();
         let event = match event {
             Event::Reply { claim, number, reply } => {
-                let reply = self.translate_reply(&mut self.state(), (which, claim), reply);
+                let reply = self.translate_reply(&mut self.state(), which, claim, reply);
                 Event::Reply { claim, number, reply }
             }
             Event::Granted(grant) => {
@@ -26,7 +26,7 @@ impl Shared {
                 let now = self.runtime().now();
                 match state.claims.get(&grant.claim).copied().filter(|sent| sent.store == which) {
                     Some(sent) if !self.access_left(&state, now, &sent).is_zero() => {
-                        Event::Granted(self.limit_grant(&mut state, now, (sent, grant)))
+                        Event::Granted(self.limit_grant(&mut state, now, sent, grant))
                     }
                     // The grant arrived too late. The claim's next request detects that, and the
                     // claim is released.
@@ -50,7 +50,8 @@ impl Shared {
     pub(super) fn translate_reply(
         &self,
         state: &mut State,
-        (which, claim): (WhichStore, ClaimId),
+        which: WhichStore,
+        claim: ClaimId,
         reply: Reply,
     ) -> Reply {
         if which == WhichStore::First {
@@ -61,10 +62,10 @@ impl Shared {
         let Some(sent) = state.claims.get(&claim).copied() else { return reply };
         match reply {
             Reply::Claim(Ok(ClaimReply::Granted(grant))) => {
-                Reply::Claim(Ok(ClaimReply::Granted(self.limit_grant(state, now, (sent, grant)))))
+                Reply::Claim(Ok(ClaimReply::Granted(self.limit_grant(state, now, sent, grant))))
             }
             Reply::Renew(Ok(RenewReply::Renewed(renewed))) => {
-                let result = self.limit_renewal(state, now, (sent, renewed));
+                let result = self.limit_renewal(state, now, sent, renewed);
                 if let Ok(RenewReply::Renewed(Renewed { bound, .. })) = result {
                     self.record_hold(state, claim, now + max_lease(bound, &sent));
                 }
@@ -76,12 +77,7 @@ impl Shared {
 
     /// Adds the epoch to a grant's token, and limits its lease to the access lease. A grant from an
     /// earlier epoch gets an expired lease, so the holder's state machine releases it.
-    fn limit_grant(
-        &self,
-        state: &mut State,
-        now: Instant,
-        (sent, grant): (SentClaim, Grant),
-    ) -> Grant {
+    fn limit_grant(&self, state: &mut State, now: Instant, sent: SentClaim, grant: Grant) -> Grant {
         let remaining = self.access_left(state, now, &sent);
         let bound = match grant.bound {
             LeaseSpan::FromSend(ttl) => LeaseSpan::FromSend(ttl.min(remaining)),
@@ -100,7 +96,8 @@ impl Shared {
         &self,
         state: &mut State,
         now: Instant,
-        (sent, renewed): (SentClaim, Renewed),
+        sent: SentClaim,
+        renewed: Renewed,
     ) -> Result<RenewReply, Error> {
         let remaining = self.access_left(state, now, &sent);
         let LeaseSpan::FromSend(ttl) = renewed.bound else {

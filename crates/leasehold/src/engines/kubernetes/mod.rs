@@ -341,7 +341,7 @@ impl RecordStore for Kubernetes {
         let (shared, sent_at) = (&self.shared, leases::now(&self.shared.world));
         let is_new = !text.is_empty() && !shared.cache.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
-            shared.leases.on_write(name, text, (write, sent_at));
+            shared.leases.on_write(name, text, write, sent_at);
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)
@@ -354,7 +354,7 @@ impl RecordStore for Kubernetes {
         let text = shared.leases.add_stamps(name, change.text);
         if is_current && let Some(write) = shared.write(name, &text).await? {
             let base = change.time_base.unwrap_or(sent_at);
-            shared.leases.on_write(name, &text, (write, base));
+            shared.leases.on_write(name, &text, write, base);
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)

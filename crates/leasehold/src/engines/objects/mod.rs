@@ -268,7 +268,7 @@ impl RecordStore for Objects {
             // flight, and its condition names the version that this write replaces.
             let sent_at = leases::now(&self.world);
             if let Some(write) = self.put(name, text).await? {
-                self.leases.on_write(name, text, (write, sent_at));
+                self.leases.on_write(name, text, write, sent_at);
                 return Ok(Write::Done(write));
             }
             is_free = false;
@@ -280,7 +280,7 @@ impl RecordStore for Objects {
         if self.cached_version(name).is_some_and(|cached| cached.write == change.version)
             && let Some(write) = self.put(name, &text).await?
         {
-            self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent_at)));
+            self.leases.on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
             return Ok(Write::Done(write));
         }
         self.load(name).await.map(Write::Conflict)

@@ -185,12 +185,7 @@ impl LeaseTracker {
     }
 
     /// Records a write by this client, whose times count from `base`.
-    pub(crate) fn on_write(
-        &self,
-        name: &ResourceName,
-        text: &str,
-        (version, base): (u64, Instant),
-    ) {
+    pub(crate) fn on_write(&self, name: &ResourceName, text: &str, version: u64, base: Instant) {
         match Record::read(text, base, version) {
             Ok(mut record) if !record.is_idle() => {
                 track(&mut self.records.locked(), name, collect_leases(&mut record, text), base)
@@ -325,7 +320,8 @@ mod tests {
         /// Reads the record, applies `rule` to it, and writes it `delay` later.
         fn apply<R>(
             &mut self,
-            (client, delay): (usize, u64),
+            client: usize,
+            delay: u64,
             rule: impl FnOnce(&mut Record, Instant, &mut Tokens) -> Outcome<R>,
         ) -> R {
             let now = Instant::from_nanos((self.now + client as u64 * 1_000_000) * 1_000_000);
@@ -352,7 +348,7 @@ mod tests {
                     self.text = leases.add_stamps(&name, &self.text);
                 }
                 if !self.drops_replies {
-                    leases.on_write(&Model::name(), &self.text, (self.version, now));
+                    leases.on_write(&Model::name(), &self.text, self.version, now);
                 }
                 grants.into_iter().for_each(|grant| self.notify(grant));
             }
@@ -379,7 +375,7 @@ mod tests {
             };
             let granted = if self.clients[client].holds_until > sent {
                 let renewal = RenewRequest { claim, want, terms, detached: false, tokens: 0 };
-                let reply = self.apply((client, delay), |record, now, tokens| {
+                let reply = self.apply(client, delay, |record, now, tokens| {
                     record.renew(now, &renewal, tokens)
                 });
                 assert!(
@@ -392,7 +388,7 @@ mod tests {
                 let no = ReqNo(self.clients[client].sent.len() as u32 - 1);
                 let options = ClaimOptions { no, first: false, wait: true, spare: 0 };
                 let request = ClaimRequest { claim, want, terms, ask: options };
-                let reply = self.apply((client, delay), |record, now, tokens| {
+                let reply = self.apply(client, delay, |record, now, tokens| {
                     record.claim(now, &request, tokens)
                 });
                 matches!(reply, ClaimReply::Granted(_))
@@ -410,7 +406,7 @@ mod tests {
             sent.clear();
             if releases {
                 let mode = ReleaseMode::Own { keep: MS(0) };
-                self.apply((client, 0), |record, now, tokens| {
+                self.apply(client, 0, |record, now, tokens| {
                     record.release(now, (claim, mode), tokens)
                 });
             }

@@ -176,7 +176,7 @@ impl<S: RecordStore> Locks<S> {
         if let Write::Done(version) = write {
             self.cache_hold(
                 params.claim,
-                UncontendedHold::new(&text, version, (sent_at, params.terms.ttl)),
+                UncontendedHold::new(&text, version, sent_at, params.terms.ttl),
             );
         }
         Ok((reply, write))
@@ -220,7 +220,7 @@ impl<S: RecordStore> Locks<S> {
             Write::Done(version) => {
                 self.cache_hold(
                     claim,
-                    UncontendedHold::new(&text, version, (sent_at, renewal.terms.ttl)),
+                    UncontendedHold::new(&text, version, sent_at, renewal.terms.ttl),
                 );
                 let renewed = RecordReply::Renew(RenewReply::Renewed(renewed));
                 Ok(vec![to_reply(renewed, request, version)?])

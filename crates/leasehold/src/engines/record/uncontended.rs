@@ -25,7 +25,8 @@ impl UncontendedHold {
     pub(super) fn new(
         text: &str,
         version: u64,
-        (sent_at, ttl): (Instant, Duration),
+        sent_at: Instant,
+        ttl: Duration,
     ) -> Option<UncontendedHold> {
         let record = Record::read(text, TIME_ZERO, version).ok()?;
         Some(UncontendedHold { version, record, sent_at, ttl })

@@ -221,7 +221,8 @@ impl Transaction<'_> {
                 self.rows.update_waiter(&self.waiter_row(
                     lock,
                     new,
-                    (row.arrival, requested_permits(new.claim, requests)),
+                    row.arrival,
+                    requested_permits(new.claim, requests),
                 ))?;
             }
             if hides_note(new) != row.is_hidden {
@@ -229,7 +230,7 @@ impl Transaction<'_> {
             }
         }
         for (new, arrival) in record.places[next..].iter().zip(lock.waiters.last_arrival + 1..) {
-            let row = self.waiter_row(lock, new, (arrival, requested_permits(new.claim, requests)));
+            let row = self.waiter_row(lock, new, arrival, requested_permits(new.claim, requests));
             self.rows.insert_waiter(&WaiterRow { is_hidden: hides_note(new), ..row })?;
         }
         Ok(())
@@ -240,7 +241,8 @@ impl Transaction<'_> {
         &self,
         lock: &LockRows<'_>,
         new: &QueueEntry,
-        (arrival, want): (i64, PermitRequest),
+        arrival: i64,
+        want: PermitRequest,
     ) -> WaiterRow {
         WaiterRow {
             resource: lock.resource.into(),

@@ -250,7 +250,7 @@ impl Zookeeper {
         };
         connection.clock.set(&stat, &self.world);
         let write = self.cache_version(name, &stat);
-        self.leases.on_write(name, &text, (write, change.time_base.unwrap_or(sent_at)));
+        self.leases.on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
         Ok(Write::Done(write))
     }
 }
@@ -276,13 +276,13 @@ impl RecordStore for Zookeeper {
         }
         let connection = self.link.session().await?;
         let (path, sent_at) = (self.path(name.as_str()), leases::now(&self.world));
-        let created = connection.session.create(&path, text, (&connection.acl, 0));
+        let created = connection.session.create(&path, text, &connection.acl, 0);
         let (created, node) = join(created, connection.session.read(&path, false)).await;
         match created {
             Ok(stat) => {
                 connection.clock.set(&stat, &self.world);
                 let write = self.cache_version(name, &stat);
-                self.leases.on_write(name, text, (write, sent_at));
+                self.leases.on_write(name, text, write, sent_at);
                 return Ok(Write::Done(write));
             }
             Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {}

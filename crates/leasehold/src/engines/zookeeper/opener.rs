@@ -231,7 +231,7 @@ impl ZookeeperOpener {
         }
         let inbox = inbox_path(&self.root, self.client);
         let stat = loop {
-            match session.create(&inbox, "", (&node_acl, 1)).await {
+            match session.create(&inbox, "", &node_acl, 1).await {
                 Ok(stat) => break stat,
                 Err(ZooKeeperError::Rejected(code::NO_NODE)) => {
                     self.create_root(&session, &node_acl).await?
@@ -270,7 +270,7 @@ impl ZookeeperOpener {
         let prefix_ends =
             self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
         for end in prefix_ends {
-            match session.create(&self.root[..end], "", (acl, 0)).await {
+            match session.create(&self.root[..end], "", acl, 0).await {
                 // A user may lack the permission to create an ancestor that already exists.
                 Ok(_) | Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {}
                 Err(ZooKeeperError::Rejected(code::NO_AUTH)) if end < self.root.len() => {}

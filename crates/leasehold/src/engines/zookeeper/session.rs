@@ -120,7 +120,8 @@ impl Session {
         &self,
         path: &str,
         data: &str,
-        (acl, flags): (&Message, i32),
+        acl: &Message,
+        flags: i32,
     ) -> impl Future<Output = Result<Stat, ZooKeeperError>> + Send + use<> {
         let created = self.send(
             opcode::CREATE,

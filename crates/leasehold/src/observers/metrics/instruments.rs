@@ -53,6 +53,7 @@ pub(super) struct Instruments {
 impl Instruments {
     pub(super) fn register(recorder: &dyn Recorder, group: Option<&SharedString>) -> Instruments {
         let scope = MetricScope { recorder, group };
+        let success_ratio = scope.gauge("leasehold_success_ratio", Unit::Count, SUCCESS_HELP);
         Instruments {
             attempts: scope.counter("leasehold_attempts_total", "Attempts to acquire"),
             grants: scope.counter("leasehold_grants_total", "Attempts that were granted"),
@@ -92,8 +93,8 @@ impl Instruments {
                 "leasehold_near_max_hold_total",
                 "Holds that passed four fifths of their max_hold",
             ),
-            waiting: scope.gauge("leasehold_waiting", (Unit::Count, "Attempts now waiting")),
-            held: scope.gauge("leasehold_held", (Unit::Count, "Current holds")),
+            waiting: scope.gauge("leasehold_waiting", Unit::Count, "Attempts now waiting"),
+            held: scope.gauge("leasehold_held", Unit::Count, "Current holds"),
             acquire_granted: scope.histogram(
                 "leasehold_acquire_seconds",
                 ACQUIRE_HELP,
@@ -114,12 +115,11 @@ impl Instruments {
                 "Time from a release to its reply",
                 None,
             ),
-            success_ratio: SuccessRatio::new(
-                scope.gauge("leasehold_success_ratio", (Unit::Count, SUCCESS_HELP)),
-            ),
+            success_ratio: SuccessRatio::new(success_ratio),
             mean_hold: MeanDuration::new(scope.gauge(
                 "leasehold_mean_hold_seconds",
-                (Unit::Seconds, "Mean time of all holds that ended"),
+                Unit::Seconds,
+                "Mean time of all holds that ended",
             )),
         }
     }
@@ -227,7 +227,7 @@ impl MetricScope<'_> {
         Labelled::new(values, counter)
     }
 
-    fn gauge(&self, name: &'static str, (unit, help): (Unit, &'static str)) -> Gauge {
+    fn gauge(&self, name: &'static str, unit: Unit, help: &'static str) -> Gauge {
         self.recorder.describe_gauge(name.into(), Some(unit), help.into());
         self.recorder.register_gauge(&self.key(name, None), &METADATA)
     }

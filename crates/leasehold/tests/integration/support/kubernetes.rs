@@ -35,7 +35,7 @@ impl Store for Fixture {
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         let text = format!("\"leasehold/name\": {:?}", resource.as_str());
-        let leases = self.server.leases("default", ["GET", "", ""]);
+        let leases = self.server.leases("default", "GET", "", "");
         let hits = leases.lines().filter(|line| line.contains(&text)).map(str::to_owned).collect();
         Box::pin(async { hits })
     }

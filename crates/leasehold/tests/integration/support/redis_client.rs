@@ -73,7 +73,7 @@ impl Client {
     }
 
     /// Builds claim request number `no`. A task awaits the first; later ones are driver retries.
-    pub fn claim_req(&self, resource: &str, claim: ClaimId, (no, wait): (u32, bool)) -> Request {
+    pub fn claim_req(&self, resource: &str, claim: ClaimId, no: u32, wait: bool) -> Request {
         let options = ClaimOptions { no: ReqNo(no), first: no == 1, wait, spare: 0 };
         Request { awaited: no == 1, ..self.request(resource, claim, Operation::Claim(options)) }
     }
@@ -89,15 +89,16 @@ impl Client {
         &self,
         resource: &str,
         claim: ClaimId,
-        (no, wait): (u32, bool),
+        no: u32,
+        wait: bool,
     ) -> Result<ClaimReply, Error> {
-        self.engine.claim(self.claim_req(resource, claim, (no, wait))).await
+        self.engine.claim(self.claim_req(resource, claim, no, wait)).await
     }
 
     /// Sends a new claim, which must be granted immediately.
     pub async fn hold(&self, resource: &str) -> (ClaimId, Token) {
         let claim = self.new_id();
-        match self.claim(resource, claim, (1, true)).await.unwrap() {
+        match self.claim(resource, claim, 1, true).await.unwrap() {
             ClaimReply::Granted(grant) => (claim, grant.token),
             other => panic!("{resource} must be granted, got {other:?}"),
         }
@@ -107,7 +108,7 @@ impl Client {
     pub async fn enqueue(&self, resource: &str) -> (ClaimId, ReqNo) {
         let claim = self.new_id();
         for no in 1..=2 {
-            if let ClaimReply::Queued(_) = self.claim(resource, claim, (no, true)).await.unwrap() {
+            if let ClaimReply::Queued(_) = self.claim(resource, claim, no, true).await.unwrap() {
                 return (claim, ReqNo(no));
             }
         }

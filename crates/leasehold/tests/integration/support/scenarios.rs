@@ -276,7 +276,7 @@ impl Observer for Failures {
 
 /// While the store rejects every write with an unknown error, a claim keeps retrying and its
 /// observer is notified. The error's message must contain `code`.
-pub async fn retry_unknown_error(url: &str, code: &str, (begin, end): (impl Fn(), impl Fn())) {
+pub async fn retry_unknown_error(url: &str, code: &str, begin: impl Fn(), end: impl Fn()) {
     let failures = Arc::new(Failures::default());
     let client = Client::builder().observer(failures.clone()).connect(url).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();

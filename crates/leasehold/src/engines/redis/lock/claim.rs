@@ -34,7 +34,7 @@ impl Locks {
             && claims.try_defer(&request, now)
         {
             drop(claims);
-            return self.claim_after_catch_up((request, options), conn);
+            return self.claim_after_catch_up(request, options, conn);
         }
         claims.on_send(&request, &conn, now);
         let contended = claims.is_contended(&request.resource, now);
@@ -42,14 +42,15 @@ impl Locks {
         if options.first && !contended {
             self.claim_natively(request, conn);
         } else {
-            self.claim_by_script((request, options), conn, SendKind::First);
+            self.claim_by_script(request, options, conn, SendKind::First);
         }
     }
 
     /// Claims once the replicas or the disk have caught up. Until then, others can get the lock.
     fn claim_after_catch_up(
         self: &Arc<Locks>,
-        (request, options): (Request, ClaimOptions),
+        request: Request,
+        options: ClaimOptions,
         conn: Arc<Connection>,
     ) {
         let locks = Arc::clone(self);
@@ -60,7 +61,7 @@ impl Locks {
                     false => Err(Error::unavailable("superseded by a later request of the claim")),
                 });
             match may_send {
-                Ok(()) => locks.claim_by_script((request, options), conn, SendKind::Resend),
+                Ok(()) => locks.claim_by_script(request, options, conn, SendKind::Resend),
                 Err(error) => locks.fail_claim(request, conn, error),
             }
         });
@@ -79,8 +80,7 @@ impl Locks {
         let (locks, value, deadline) = (Arc::clone(self), native.value, request.deadline);
         let sent_on = Arc::clone(&conn);
         self.init_slot(&conn, &request.resource);
-        let on_reply =
-            Box::new(move |values| locks.on_native_reply(request, conn, (&value, values)));
+        let on_reply = Box::new(move |values| locks.on_native_reply(request, conn, &value, values));
         self.submit(&sent_on, &commands, deadline, on_reply);
     }
 
@@ -88,22 +88,24 @@ impl Locks {
         self: &Arc<Locks>,
         request: Request,
         conn: Arc<Connection>,
-        (value, values): (&str, Values),
+        value: &str,
+        values: Values,
     ) {
         let outcome =
             to_replies(values).and_then(|replies| Ok(NativeOutcome::read(&replies, value)?));
         if let Ok(NativeOutcome::Set(Err(rejection)) | NativeOutcome::Refused(rejection)) = &outcome
         {
             let error = CommandError::rejected(rejection.clone(), "SET");
-            if let Some(redirect) = self.servers.on_rejection(&conn, &error)
+            if let Some((cluster, redirect)) = self.servers.on_rejection(&conn, &error)
                 && let Operation::Claim(options) = request.operation
             {
                 let call = claim(self.keys(&request), request.claim, request.terms, options);
-                return self.redirect(Script::new(request, conn, call, on_claim_reply), redirect);
+                let script = Script::new(request, conn, call, on_claim_reply);
+                return self.redirect(script, cluster, redirect);
             }
         }
         match outcome {
-            Ok(NativeOutcome::Set(Ok(counter))) => self.on_granted(request, conn, (counter, 0)),
+            Ok(NativeOutcome::Set(Ok(counter))) => self.on_granted(request, conn, counter, 0),
             Ok(NativeOutcome::Set(Err(rejection))) => {
                 self.recover_token(request, conn, Some(CommandError::rejected(rejection, "INCR")))
             }
@@ -113,7 +115,7 @@ impl Locks {
             Ok(NativeOutcome::Held) => {
                 let Operation::Claim(options) = request.operation else { return };
                 self.claims().set_contended(&request.resource, true, self.runtime.now());
-                self.claim_by_script((request, options), conn, SendKind::Resend);
+                self.claim_by_script(request, options, conn, SendKind::Resend);
             }
             Err(error) => self.finish_claim(request, conn, Err(error)),
         }
@@ -121,7 +123,8 @@ impl Locks {
 
     fn claim_by_script(
         self: &Arc<Locks>,
-        (request, options): (Request, ClaimOptions),
+        request: Request,
+        options: ClaimOptions,
         conn: Arc<Connection>,
         kind: SendKind,
     ) {
@@ -137,7 +140,8 @@ impl Locks {
         self: &Arc<Locks>,
         request: Request,
         conn: Arc<Connection>,
-        (counter, spare): (u64, u32),
+        counter: u64,
+        spare: u32,
     ) {
         let Some(token) = self.valid_token(&request.resource, counter) else {
             return self.recover_token(request, conn, None);
@@ -186,7 +190,7 @@ impl Locks {
             };
             match (raised, request.operation) {
                 (Ok(()), Operation::Claim(options)) => {
-                    locks.claim_by_script((request, options), conn, SendKind::Resend)
+                    locks.claim_by_script(request, options, conn, SendKind::Resend)
                 }
                 (raised, _) => {
                     let call = release(
@@ -281,7 +285,7 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
     let reply = match reply.and_then(|reply| Ok(ClaimOutcome::read(&reply)?)) {
         Ok(ClaimOutcome::Again) => return locks.run(script, SendKind::Resend, false),
         Ok(ClaimOutcome::Granted { counter, spare }) => {
-            return locks.on_granted(script.request, script.conn, (counter, spare));
+            return locks.on_granted(script.request, script.conn, counter, spare);
         }
         Ok(ClaimOutcome::Busy(holder)) if locks.is_record(&holder.record) => {
             return locks.join_record(script.request, &script.conn);

@@ -279,7 +279,7 @@ async fn pipeline(
             return Ok(replies);
         };
         let error = CommandError::rejected(rejection.clone(), "HGETALL");
-        conn = locks.follow_redirect(error, (&conn, redirects), deadline).await?;
+        conn = locks.follow_redirect(error, &conn, redirects, deadline).await?;
         redirects += 1;
     }
 }

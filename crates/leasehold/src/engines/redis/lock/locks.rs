@@ -181,7 +181,7 @@ impl Locks {
                 }
                 Ok(reply) => (script.handler)(&locks, script, Ok(reply)),
                 Err(error) => match locks.servers.on_rejection(&script.conn, &error) {
-                    Some(redirect) => locks.redirect(script, redirect),
+                    Some((cluster, redirect)) => locks.redirect(script, cluster, redirect),
                     None => (script.handler)(&locks, script, Err(error)),
                 },
             });
@@ -252,7 +252,7 @@ impl Locks {
             match single_reply(conn.request(&[eval_cmd(call, by_source)], deadline).await, name) {
                 Err(error) if error.has_code("NOSCRIPT") && !by_source => by_source = true,
                 Err(error) => {
-                    conn = self.follow_redirect(error, (&conn, redirects), deadline).await?;
+                    conn = self.follow_redirect(error, &conn, redirects, deadline).await?;
                     setup(&conn);
                     redirects += 1;
                 }

@@ -18,7 +18,8 @@ impl Locks {
     pub(crate) fn redirect(
         self: &Arc<Locks>,
         mut script: Script,
-        (cluster, redirect): (Arc<Cluster>, Redirect),
+        cluster: Arc<Cluster>,
+        redirect: Redirect,
     ) {
         let locks = Arc::clone(self);
         self.runtime.spawn(async move {
@@ -45,7 +46,8 @@ impl Locks {
     pub(crate) async fn follow_redirect(
         &self,
         error: CommandError,
-        (conn, redirects): (&Arc<Connection>, u32),
+        conn: &Arc<Connection>,
+        redirects: u32,
         deadline: Instant,
     ) -> Result<Arc<Connection>, CommandError> {
         let Some((cluster, redirect)) = self.servers.on_rejection(conn, &error) else {

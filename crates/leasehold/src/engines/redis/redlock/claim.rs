@@ -36,7 +36,7 @@ impl Quorum {
         if options.wait && !may_hold && (!options.first || contended) {
             let quorum = Arc::clone(self);
             return self.runtime.spawn(async move {
-                quorum.claim_by_gate((request, options), Blocker::default()).await
+                quorum.claim_by_gate(request, options, Blocker::default()).await
             });
         }
         let Some(mut votes) = self.request_votes(&request, options.spare) else { return };
@@ -49,25 +49,26 @@ impl Quorum {
             }
             // The rest may need a timer, which the caller's runtime may lack.
             let runtime = quorum.runtime.clone();
-            runtime.spawn(async move {
-                quorum.continue_claim((request, options), votes, outcome).await
-            });
+            runtime.spawn(
+                async move { quorum.continue_claim(request, options, votes, outcome).await },
+            );
         });
     }
 
     /// Repeats a first round that may still succeed. Otherwise the claim waits, or reports busy.
     async fn continue_claim(
         self: &Arc<Quorum>,
-        (request, options): (Request, ClaimOptions),
+        request: Request,
+        options: ClaimOptions,
         votes: VoteRound,
         outcome: Result<RoundOutcome, RoundError>,
     ) {
-        let Some(holder) = self.run_rounds((&request, options), votes, outcome).await else {
+        let Some(holder) = self.run_rounds(&request, options, votes, outcome).await else {
             return;
         };
         self.mark_contended(&request.resource);
         if options.wait {
-            return self.claim_by_gate((request, options), holder).await;
+            return self.claim_by_gate(request, options, holder).await;
         }
         self.reply(&request, Reply::Claim(Ok(ClaimReply::Busy(holder))));
     }
@@ -75,7 +76,8 @@ impl Quorum {
     /// Claims in the gate's order. `holder` had the lock when the claim was last rejected.
     async fn claim_by_gate(
         self: &Arc<Quorum>,
-        (request, options): (Request, ClaimOptions),
+        request: Request,
+        options: ClaimOptions,
         holder: Blocker,
     ) {
         let holder = match self.acquire_gate(&request, options).await {
@@ -87,8 +89,7 @@ impl Quorum {
                     return self.fail_claim(&request, superseded());
                 };
                 let outcome = votes.outcome(self, &request).await;
-                let Some(holder) = self.run_rounds((&request, options), votes, outcome).await
-                else {
+                let Some(holder) = self.run_rounds(&request, options, votes, outcome).await else {
                     return;
                 };
                 holder
@@ -102,7 +103,8 @@ impl Quorum {
     /// `None`, or returns the claim that holds the lock.
     async fn run_rounds(
         &self,
-        (request, options): (&Request, ClaimOptions),
+        request: &Request,
+        options: ClaimOptions,
         mut votes: VoteRound,
         mut outcome: Result<RoundOutcome, RoundError>,
     ) -> Option<Blocker> {

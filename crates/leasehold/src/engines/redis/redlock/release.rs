@@ -51,7 +51,7 @@ impl Quorum {
                     reply = Ok(ReleaseReply::Released);
                 }
                 if matches!(reply, Ok(ReleaseReply::Released)) {
-                    quorum.update_registries((&request, mode), is_own).await;
+                    quorum.update_registries(&request, mode, is_own).await;
                 }
                 quorum.reply(&request, Reply::Release(reply));
                 tally.drain(&quorum).await;
@@ -59,7 +59,7 @@ impl Quorum {
         });
     }
 
-    async fn update_registries(&self, (request, mode): (&Request, ReleaseMode), is_own: bool) {
+    async fn update_registries(&self, request: &Request, mode: ReleaseMode, is_own: bool) {
         match mode {
             // Lets `list` find the `min_hold` cooldown. A failure here does not fail the release.
             ReleaseMode::Own { keep } if !keep.is_zero() => {

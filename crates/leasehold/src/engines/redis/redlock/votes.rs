@@ -108,14 +108,15 @@ impl VoteRound {
             let Some((i, reply)) = self.replies.next().await else {
                 return Ok(RoundOutcome::Missing);
             };
-            let vote = self.record_reply((quorum, request), i, reply)?;
+            let vote = self.record_reply(quorum, request, i, reply)?;
             self.round.add(vote);
         }
     }
 
     fn record_reply(
         &mut self,
-        (quorum, request): (&Quorum, &Request),
+        quorum: &Quorum,
+        request: &Request,
         i: usize,
         reply: Result<VoteReply, Error>,
     ) -> Result<Vote, RoundError> {
@@ -152,8 +153,7 @@ impl VoteRound {
     /// the name, the lock is lost, and the next claim fails.
     pub(super) async fn drain(mut self, quorum: &Quorum, request: &Request) {
         while let Some((i, reply)) = self.replies.next().await {
-            if let Err(RoundError::NameConflict(_)) = self.record_reply((quorum, request), i, reply)
-            {
+            if let Err(RoundError::NameConflict(_)) = self.record_reply(quorum, request, i, reply) {
                 quorum.name_conflicts.locked().insert(request.resource.clone(), i);
                 quorum.events.send(Event::Revoked(request.claim));
             }

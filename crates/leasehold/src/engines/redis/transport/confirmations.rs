@@ -133,7 +133,7 @@ impl Node {
         match batch[0].request.durability {
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
             Durability::Replicas(required) => {
-                self.wait_for_replicas(conn, batch, (required, timeout.min(MAX_REPLICA_LAG))).await
+                self.wait_for_replicas(conn, batch, required, timeout.min(MAX_REPLICA_LAG)).await
             }
             Durability::Fsync => self.wait_for_disk(conn, batch, timeout).await,
         }
@@ -143,7 +143,8 @@ impl Node {
         &self,
         conn: &Connection,
         batch: &[Unconfirmed],
-        (required, timeout): (u8, Duration),
+        required: u8,
+        timeout: Duration,
     ) -> Result<BatchResults, Error> {
         let deadline = self.runtime.now() + timeout + REPLY_MARGIN;
         let (mut commands, wait) =

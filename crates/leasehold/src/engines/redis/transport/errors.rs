@@ -76,7 +76,7 @@ impl CommandError {
     fn translate(self, space: &Space) -> Error {
         match self {
             CommandError::Rejected { code, detail, name } => {
-                rejection_error(&code, &detail, (name, space))
+                rejection_error(&code, &detail, name, space)
             }
             CommandError::Connect(cause) => Error::unavailable("no connection could be opened")
                 .caused_by(dial::root_cause(&*cause)),
@@ -157,7 +157,7 @@ fn close_hint(address: &Address) -> &'static str {
 pub(crate) const REPLICA_ERROR: &str =
     "the server is a replica and takes no writes: name the primary";
 
-fn rejection_error(code: &str, detail: &str, (name, space): (&'static str, &Space)) -> Error {
+fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) -> Error {
     let unavailable = |message: &str| Error::unavailable(message);
     match code {
         "DENIED" => Error::permission(
@@ -165,7 +165,7 @@ fn rejection_error(code: &str, detail: &str, (name, space): (&'static str, &Spac
         ),
         "NOAUTH" => Error::permission("the server asks for a password, and the URL has none"),
         "WRONGPASS" => Error::permission("the server refuses this user or password"),
-        "NOPERM" => permission_error(code, detail, (name, space)),
+        "NOPERM" => permission_error(code, detail, name, space),
         "LOADING" => unavailable("the server is loading its data"),
         "BUSY" => unavailable("the server is busy with a long script"),
         "MASTERDOWN" => unavailable("the server is a replica that has lost its primary"),
@@ -190,7 +190,7 @@ fn rejection_error(code: &str, detail: &str, (name, space): (&'static str, &Spac
             if detail.starts_with("The user executing the script")
                 || detail.starts_with("ACL failure in script") =>
         {
-            permission_error(code, detail, (name, space))
+            permission_error(code, detail, name, space)
         }
         "ERR" if detail.to_ascii_lowercase().starts_with("unknown command") => Error::unsupported(
             format!("the server, or a proxy before it, does not know {}", wire_command(name)),
@@ -250,7 +250,7 @@ fn redacted_text(name: &str, code: &str, detail: &str) -> String {
 }
 
 /// Names the missing permission, and quotes the server.
-fn permission_error(code: &str, detail: &str, (name, space): (&'static str, &Space)) -> Error {
+fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space) -> Error {
     let text = redacted_text(name, code, detail);
     let (prefix, lower) = (space.prefix(), text.to_ascii_lowercase());
     let missing = if lower.contains("channel") {
