@@ -11,8 +11,8 @@ use crate::lock::notice::{Notice, StoreSnapshot};
 use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
 use crate::outcome::Released;
+use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::{CredentialSource, Credentials, Provider, Scheme, Url, clean_url};
-use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, PermitRequest, ReleaseMode, ResourceName, Timing};
 use std::error::Error as StdError;
 use std::fmt;
@@ -645,7 +645,7 @@ impl fmt::Debug for ClientBuilder {
 mod tests {
     use super::*;
     use crate::Renewal;
-    use crate::world::block_on;
+    use crate::runtime::block_on;
     use std::sync::mpsc::channel;
     use std::time::Instant;
 

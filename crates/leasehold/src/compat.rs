@@ -1,6 +1,6 @@
 //! The earlier names of renamed methods.
 
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use crate::{
     ClaimId, Client, ClientBuilder, DetachedHold, Error, Guard, Instant, Notice, ResourceName,
     StoreSnapshot, blocking,

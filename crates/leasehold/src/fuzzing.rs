@@ -2,8 +2,8 @@
 
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::{redis, zookeeper};
+use crate::runtime::World;
 use crate::urls::destination;
-use crate::world::World;
 use std::sync::OnceLock;
 
 /// Parses the URL of any store.

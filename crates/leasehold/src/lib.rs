@@ -27,7 +27,7 @@
 //! | metrics and logs | [`observers`], [`Observer`] |
 //! | the options in the URL of a store | [`engines`] |
 //! | a URL without its password, for logs | [`url`] |
-//! | a custom engine for another store | [`engine`], [`world`], `conformance` |
+//! | a custom engine for another store | [`engine`], [`runtime`], `conformance` |
 //!
 //! # Guarantees
 //! No lease-based lock gives strict mutual exclusion in an asynchronous system, because a process
@@ -88,6 +88,7 @@ mod lock;
 mod net;
 pub mod observers;
 mod outcome;
+pub mod runtime;
 #[cfg(feature = "_simulation")]
 #[doc(hidden)]
 pub mod simulation;
@@ -106,7 +107,6 @@ pub mod url;
 ))]
 mod urls;
 mod weak_map;
-pub mod world;
 
 pub use client::{Client, ClientBuilder};
 #[allow(deprecated)]
@@ -135,5 +135,5 @@ pub use url::Credentials;
 #[doc(hidden)]
 pub use {
     DetachedHold as Claimed, EventKind as What, LockEvent as Observed, LossReason as LostWhy,
-    PermitRequest as Want, StoreSnapshot as Survey,
+    PermitRequest as Want, StoreSnapshot as Survey, runtime as world,
 };

@@ -5,7 +5,7 @@ use crate::error::Error;
 use std::sync::Arc;
 
 pub use crate::engines::simulated::{Row, RowOutcome, Statement};
-pub use crate::world::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator, install};
+pub use crate::runtime::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator, install};
 
 /// Opens the engine for `url`, so that a negative control can wrap it.
 ///

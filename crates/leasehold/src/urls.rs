@@ -35,7 +35,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
 mod tests {
     use super::*;
     use crate::engine::{ClientInfo, EventSender};
-    use crate::world::Runtime;
+    use crate::runtime::Runtime;
 
     /// A URL from a provider's console or another client, and its destination or part of its error.
     type UrlCase = (&'static str, Result<&'static str, &'static str>);

@@ -42,7 +42,7 @@ mod redis_store {
     use leasehold::conformance::{Pending, Store};
     use leasehold::engine::{Context, Engine};
     use leasehold::engines::redis::{RedisEngine, RedisOptions};
-    use leasehold::world::Runtime;
+    use leasehold::runtime::Runtime;
     use std::sync::Arc;
 
     /// Opens an isolated store: a fresh prefix on the shared server.

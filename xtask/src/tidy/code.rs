@@ -6,7 +6,7 @@ use super::source::Source;
 const MAX_LINES: usize = 800;
 const SOFT_MAX_LINES: usize = 400;
 
-/// In the library, only `world` may use these paths. Clippy's `disallowed-methods` would also apply
+/// In the library, only `runtime` may use these paths. Clippy's `disallowed-methods` would also apply
 /// to the library's tests.
 const RUNTIME_ONLY_PATHS: &str = "std::time::Instant std::time::SystemTime std::thread::spawn \
     std::thread::sleep std::thread::Builder std::thread::scope std::thread::* tokio::time \
@@ -53,10 +53,10 @@ pub fn check(source: &Source) -> Vec<Violation> {
         report(*line, &format!("`{name}` lacks `# Cancel safety`"), "say what dropping it does");
     }
     for (line, path) in &source.paths {
-        if is_library && !is_in("leasehold/src/world/") && is_under(path, RUNTIME_ONLY_PATHS) {
+        if is_library && !is_in("leasehold/src/runtime/") && is_under(path, RUNTIME_ONLY_PATHS) {
             report(
                 *line,
-                &format!("`{path}` outside `world`"),
+                &format!("`{path}` outside `runtime`"),
                 "use the `World` that you are given",
             );
         }
@@ -125,6 +125,6 @@ mod tests {
         ] {
             assert_eq!(count("leasehold/src/a.rs", text), 0, "{text}");
         }
-        assert_eq!(count("leasehold/src/world/a.rs", "use std::time::Instant;"), 0);
+        assert_eq!(count("leasehold/src/runtime/a.rs", "use std::time::Instant;"), 0);
     }
 }

@@ -9,7 +9,7 @@ const LAYERS: [(&str, &str); 2] = [
     (
         "crates/leasehold/src/",
         "lib compat fuzzing urls simulation conformance diagnose blocking client lock driver \
-         observers engines finding fence engine outcome url net error weak_map world",
+         observers engines finding fence engine outcome url net error weak_map runtime",
     ),
     (
         "crates/leasehold-cli/src/",

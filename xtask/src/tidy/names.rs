@@ -8,7 +8,7 @@ const BLOCKING_DIR: &str = "crates/leasehold/src/blocking";
 
 /// These directories have separate files for each operating system.
 const PLATFORM_DIRS: [&str; 3] = [
-    "crates/leasehold/src/world/",
+    "crates/leasehold/src/runtime/",
     "crates/leasehold-cli/src/os/",
     "crates/leasehold-cli/src/keeper/",
 ];
@@ -112,7 +112,7 @@ mod tests {
 
         assert!(lint(("crates/a/src/x.rs", alternatives), ("crates/a/src/y.rs", "")).is_empty());
         assert!(!is_caught(&format!("{BLOCKING_DIR}/kinds.rs"), "crates/leasehold/src/client.rs"));
-        let system = |name: &str| format!("crates/leasehold/src/world/{name}.rs");
+        let system = |name: &str| format!("crates/leasehold/src/runtime/{name}.rs");
         assert!(!is_caught(&system("linux"), &system("other")));
         assert!(is_caught(&system("linux"), "crates/leasehold/src/client.rs"));
     }

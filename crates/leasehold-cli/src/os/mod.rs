@@ -10,15 +10,15 @@ mod system;
 
 pub use system::*;
 
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use std::io;
-use tokio::runtime::{self, Builder};
+use tokio::runtime::Builder;
 
 /// Creates a single-threaded runtime.
 ///
 /// # Errors
 /// Fails if too many files are open.
-pub fn new_runtime() -> io::Result<runtime::Runtime> {
+pub fn new_runtime() -> io::Result<tokio::runtime::Runtime> {
     Runtime::check_files()?;
     Builder::new_current_thread().enable_all().build()
 }

@@ -2,7 +2,7 @@
 
 use super::{Guard, Lock};
 use crate::engine::ClaimInfo;
-use crate::world::block_on;
+use crate::runtime::block_on;
 use crate::{Error, Released};
 use std::time::Duration;
 

@@ -31,7 +31,7 @@ pub use DetachedHold as Claimed;
 
 use crate::engine::Inspection;
 use crate::fence::Fence;
-use crate::world::{StdInstant, block_on};
+use crate::runtime::{StdInstant, block_on};
 use crate::{
     ClaimId, ClientBuilder, Detached, Durability, Error, GuardState, HoldPolicy, Instant,
     LossReason, Owner, Released, Renewal, TransactionCheck,

@@ -8,7 +8,7 @@
 //! use leasehold::conformance::{Pending, SUITES, Store};
 //! use leasehold::engine::{Context, Engine};
 //! use leasehold::engines::memory::MemoryStore;
-//! use leasehold::world::World;
+//! use leasehold::runtime::World;
 //! use std::sync::Arc;
 //!
 //! struct Fixture(MemoryStore, World);
@@ -59,7 +59,7 @@ pub mod revocation;
 pub mod tokens;
 
 use crate::engine::{Context, Engine};
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::ResourceName;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, PendingReplies, Request};
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, ClaimReply, ReleaseReply, RenewReply};
 use std::collections::HashMap;
 use std::ops::Deref;

@@ -6,7 +6,7 @@ use crate::engine::{
     Capabilities, ClaimInfo, ClaimState, ClientInfo, Event, Inspection, Operation, Request,
 };
 use crate::error::Error;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::{
     Blocker, ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms,
     PermitRequest, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token,

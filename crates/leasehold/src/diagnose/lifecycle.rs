@@ -8,8 +8,8 @@ use crate::finding::{Finding, Severity};
 use crate::lock::guard::Guard;
 use crate::lock::kinds::Lock;
 use crate::outcome::Released;
+use crate::runtime::{self, Runtime};
 use crate::url::Url;
-use crate::world::{self, Runtime};
 use futures_util::future::{Either, select};
 use leasehold_core::{HoldPolicy, Token};
 use std::pin::pin;
@@ -116,9 +116,9 @@ impl TestLock<'_> {
         release(holder).await?;
 
         self.step = "hand off";
-        let released_at = world::boottime();
+        let released_at = runtime::boottime();
         let holder = self.check_grant(waiter.await?)?;
-        let notified_after = world::boottime().since(released_at);
+        let notified_after = runtime::boottime().since(released_at);
 
         self.step = "force-release";
         require(self.clients[0].revoke(self.name, false).await? == 1, "the holder was not found")?;

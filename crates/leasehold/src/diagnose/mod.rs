@@ -9,8 +9,8 @@ pub use crate::finding::{Finding, Severity};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
+use crate::runtime::{self, Runtime};
 use crate::url::{Scheme, Url, clean_url, with_comment_hint};
-use crate::world::{self, Runtime};
 use lifecycle::FailedStep;
 use std::time::Duration;
 
@@ -262,11 +262,11 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
     let mut times = Vec::new();
     // A store that allows one write per second would take most of a minute for all rounds.
     while times.len() < 20 && times.iter().sum::<Duration>() < Duration::from_secs(5) {
-        let start = world::boottime();
+        let start = runtime::boottime();
         if let Some(guard) = lock.try_acquire().await? {
             guard.release().await?;
         }
-        times.push(world::boottime().since(start));
+        times.push(runtime::boottime().since(start));
     }
     // Without this privilege, a database table would keep every lock name forever.
     let is_database = id.starts_with("postgres.") || id.starts_with("mysql.");

@@ -5,7 +5,7 @@ use super::queue::{AcquireResult, LockQueue};
 use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
 use crate::outcome::Released;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{Failed, HoldPolicy, Instant, PermitRequest, ResourceName, Ticket};
 use std::fmt;
 use std::ops::Deref;

@@ -1,6 +1,6 @@
 //! The thread that runs users' callbacks, in order, so that they never delay a lock.
 
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -24,7 +24,7 @@ pub(super) fn start() -> io::Result<()> {
 /// Runs `callback` after all callbacks that were queued earlier.
 pub(super) fn run_later(callback: Callback) {
     #[cfg(feature = "_simulation")]
-    if let Some(simulator) = crate::world::simulation::current() {
+    if let Some(simulator) = crate::runtime::simulation::current() {
         return simulator.spawn(simulator.new_id(), Box::pin(async { callback() }));
     }
     let queue = QUEUE.locked();

@@ -3,7 +3,7 @@
 use super::Driver;
 use super::queue::LockQueue;
 use super::timers::{TimerKey, Timers};
-use crate::world::{self, Alarm, Runtime, Unpoisoned};
+use crate::runtime::{self, Alarm, Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -68,7 +68,7 @@ fn thread() -> &'static DeadlineThread {
 
 fn run(thread: &DeadlineThread) {
     loop {
-        while let Some(watched) = thread.timers.pop_due(world::boottime()) {
+        while let Some(watched) = thread.timers.pop_due(runtime::boottime()) {
             watched.tick();
         }
         thread.timers.arm(|next| thread.alarm.set(next));
@@ -87,7 +87,7 @@ pub(super) struct DeadlineTask {
 impl DeadlineTask {
     /// `None` outside of a simulation.
     pub(super) fn start(runtime: &Runtime) -> Option<Arc<DeadlineTask>> {
-        world::simulation::current()?;
+        runtime::simulation::current()?;
         let task = Arc::new(DeadlineTask { timers: Timers::new(), changed: Default::default() });
         let (spawned, clock) = (Arc::clone(&task), runtime.clone());
         runtime.spawn(async move {

@@ -6,7 +6,7 @@ use super::{Driver, callbacks};
 use crate::error::Error;
 use crate::observers::observer::EventKind;
 use crate::outcome::Failure;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{
     ClaimId, Event, Failed, Instant, LossReason, PermitRequest, ReleaseReply, Released,
     ResourceName, Token,

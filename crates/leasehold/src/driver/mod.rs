@@ -26,8 +26,8 @@ use crate::engine::labels::Labels;
 use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, map_error};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
+use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
-use crate::world::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use queue::LockQueue;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -41,7 +41,7 @@ use tokio::sync::Notify;
 /// Starts the threads that all clients of this process share, unless they are running.
 pub(crate) fn start_threads() -> io::Result<()> {
     #[cfg(feature = "_simulation")]
-    if crate::world::simulation::current().is_some() {
+    if crate::runtime::simulation::current().is_some() {
         return Ok(());
     }
     deadlines::start()?;

@@ -2,7 +2,7 @@
 
 use super::callbacks::run_later;
 use crate::observers::observer::{EventKind, LockEvent, Observer};
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -8,7 +8,7 @@ use crate::engine::{DeferEvents, Operation, Request, map_error};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
 use crate::outcome::{Failure, Released};
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{
     ClaimId, Event, Failed, Holder, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
     ReleaseMode, Ticket, Timing, Verb,

@@ -1,6 +1,6 @@
 //! A timer queue, which schedules the ticks of lock queues.
 
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
 use std::sync::Mutex;

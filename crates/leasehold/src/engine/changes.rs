@@ -2,7 +2,7 @@
 
 use super::Inspection;
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
 use std::pin::Pin;

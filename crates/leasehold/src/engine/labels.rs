@@ -4,7 +4,7 @@
 //! `"labels":{"SERIAL":"text"}`, which older versions ignore: they show the client's label.
 
 use super::{ClientInfo, ClientUsage};
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

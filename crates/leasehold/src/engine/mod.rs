@@ -12,7 +12,7 @@ pub(crate) use pending_replies::PendingReplies;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
 use crate::error::Error;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::table::{ClaimView, HoldState};
 use leasehold_core::{
@@ -351,7 +351,7 @@ pub struct ClientInfo {
 impl ClientInfo {
     /// Describes the current process.
     pub fn this_process(label: Option<String>) -> ClientInfo {
-        let host = crate::world::system::host_name();
+        let host = crate::runtime::system::host_name();
         let path = std::env::current_exe().ok();
         let program = path.as_deref().and_then(|path| path.file_name()).unwrap_or_default();
         ClientInfo {

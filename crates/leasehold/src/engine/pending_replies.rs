@@ -2,7 +2,7 @@
 
 use super::{Engine, Reply, Request};
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, ClaimReply, ReleaseReply, RenewReply, ReqNo, RequestError};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};

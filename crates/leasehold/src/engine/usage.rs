@@ -4,7 +4,7 @@
 //! cumulative, so a monitor may miss reports.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has reports"))]
 
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use crate::engine::{
     Inspection, Operation, Reach, Reply, Request,
 };
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::access::{AccessRecord, AccessReply, AccessRequest};
 use leasehold_core::table::{ClaimView, Outcome, RecordRequest, Table, View};
 use leasehold_core::{ClaimId, Grant, Instant, ResourceName};
@@ -88,7 +88,7 @@ impl MemoryStore {
     /// next waiter gets the lock after the `lock_delay`. As with a store that has lost its data,
     /// the holders are not notified.
     pub fn expire(&self, resource: &ResourceName) {
-        let now = crate::world::boottime();
+        let now = crate::runtime::boottime();
         let mut state = self.state();
         let grants = state.table.expire(now, resource);
         state.subscribers.notify(resource.as_str());
@@ -107,7 +107,7 @@ impl MemoryStore {
         let mut state = self.state();
         for (events, request) in state.deferred.take().unwrap_or_default() {
             let (claim, number) = (request.claim, request.number);
-            let reply = state.execute(crate::world::boottime(), request);
+            let reply = state.execute(crate::runtime::boottime(), request);
             state.outbox.push((events, Event::Reply { claim, number, reply }));
         }
         deliver_outbox(state);

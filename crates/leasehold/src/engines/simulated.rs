@@ -7,7 +7,7 @@ use crate::engines::record::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::link::{IoTask, Link, Opener};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
-use crate::world::simulation::{NetworkResponse, SimulatedPool};
+use crate::runtime::simulation::{NetworkResponse, SimulatedPool};
 use leasehold_core::{Instant, ResourceName};
 use serde::{Deserialize, Serialize};
 use std::future::pending;

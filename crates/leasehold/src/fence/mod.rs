@@ -36,7 +36,7 @@
 //! ```
 
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, Token};
 use std::collections::HashMap;
 use std::fmt;

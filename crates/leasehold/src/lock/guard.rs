@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::fence::Fence;
 use crate::lock::session::SharedHold;
 use crate::outcome::{GuardState, LossReason, Released};
-use crate::world::StdInstant;
+use crate::runtime::StdInstant;
 use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, HoldPolicy, Instant, ResourceName, Token};
 use std::fmt;

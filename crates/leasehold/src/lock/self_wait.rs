@@ -1,7 +1,7 @@
 //! Warns when a task waits for a lock that it already holds (feature `tracing`).
 
 use crate::driver::ActiveHold;
-use crate::world::{Runtime, TaskKey, Unpoisoned};
+use crate::runtime::{Runtime, TaskKey, Unpoisoned};
 use futures_util::future::{Either, select};
 use leasehold_core::ResourceName;
 use rustc_hash::FxHashMap;

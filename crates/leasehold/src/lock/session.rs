@@ -6,8 +6,8 @@ use crate::lock::detached_hold::DetachedHold;
 #[cfg(feature = "tracing")]
 use crate::lock::spans::{AcquireSpan, record_hold_outcome};
 use crate::outcome::{GuardState, Released};
+use crate::runtime::{Runtime, ThreadKey, Unpoisoned};
 use crate::weak_map::WeakMap;
-use crate::world::{Runtime, ThreadKey, Unpoisoned};
 use leasehold_core::{Durability, HoldPolicy, Instant, PermitRequest, ResourceName};
 use std::fmt;
 use std::sync::{Arc, Mutex, mpsc};
@@ -49,7 +49,7 @@ impl Owner {
     /// Creates a unique owner.
     #[allow(clippy::new_without_default, reason = "two defaults would not be equal")]
     pub fn new() -> Owner {
-        Owner(OwnerId::Value(crate::world::Runtime::unique_id()))
+        Owner(OwnerId::Value(crate::runtime::Runtime::unique_id()))
     }
 
     /// Returns the calling thread as an owner. Only for blocking code, since an async task may move
@@ -239,7 +239,7 @@ pub(crate) struct SharedHold {
     release_started: bool,
     /// The task that acquired it.
     #[cfg(feature = "tracing")]
-    task: crate::world::TaskKey,
+    task: crate::runtime::TaskKey,
     #[cfg(feature = "tracing")]
     span: Option<tracing::Span>,
 }

@@ -1,7 +1,7 @@
 //! Connects to hosts with several addresses, some of which may not respond.
 
 use crate::error::Error;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;

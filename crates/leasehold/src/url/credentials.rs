@@ -2,7 +2,7 @@
 
 use super::parse::{Url, is_same_option};
 use crate::error::{Error, ErrorKind};
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use percent_encoding::percent_decode_str;
 use std::error::Error as StdError;

@@ -1,7 +1,7 @@
 //! Splits a URL into scheme, login, hosts, path and options.
 
 use super::scheme::Scheme;
-use crate::world::system::user_paths;
+use crate::runtime::system::user_paths;
 
 /// The options that hold a user or a password. Their values may contain an `@`.
 pub(super) const LOGIN_OPTIONS: [&str; 9] = [

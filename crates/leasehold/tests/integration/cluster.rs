@@ -248,12 +248,12 @@ async fn cluster_and_url_errors_name_the_remedy() {
 struct Fixture<'a> {
     cluster: &'a RedisCluster,
     prefix: String,
-    runtime: leasehold::world::Runtime,
+    runtime: leasehold::runtime::Runtime,
 }
 
 #[cfg(feature = "conformance")]
 impl leasehold::conformance::Store for Fixture<'_> {
-    fn world(&self) -> &leasehold::world::Runtime {
+    fn world(&self) -> &leasehold::runtime::Runtime {
         &self.runtime
     }
 
@@ -290,7 +290,7 @@ fn cluster_passes_every_suite() {
             let store = Fixture {
                 cluster: &cluster,
                 prefix: format!("{name}:"),
-                runtime: leasehold::world::Runtime::with_thread("cluster").unwrap(),
+                runtime: leasehold::runtime::Runtime::with_thread("cluster").unwrap(),
             };
             scope.spawn(move || {
                 let runtime =

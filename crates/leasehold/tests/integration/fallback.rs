@@ -11,7 +11,7 @@ use crate::support::cluster::RedisCluster;
 use crate::support::redis::RedisServer;
 use leasehold::engine::{Context, EventSender};
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold::{
     Client, ClientInfo, Error, ErrorKind, EventKind, Fallback, Guard, GuardState, LockEvent,
     Observer, Token,

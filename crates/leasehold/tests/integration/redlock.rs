@@ -6,7 +6,7 @@ use crate::support::redis_client::{eventually, long_terms, name};
 use crate::support::redlock::Servers;
 use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
 use leasehold::engines::redis::quorum::RedlockEngine;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
 use leasehold_core::{ClaimOptions, PermitRequest, ReqNo};
 use std::time::{Duration, Instant};

@@ -81,7 +81,7 @@ fn to_wide(text: impl AsRef<OsStr>) -> Vec<u16> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold::world::Runtime;
+    use leasehold::runtime::Runtime;
 
     #[test]
     fn clock_matches_library_clock() {

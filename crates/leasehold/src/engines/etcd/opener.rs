@@ -8,11 +8,11 @@ use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
+use crate::runtime::Runtime;
+#[cfg(feature = "_simulation")]
+use crate::runtime::simulation::SimulatedPool;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::Runtime;
-#[cfg(feature = "_simulation")]
-use crate::world::simulation::SimulatedPool;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::SocketAddr;

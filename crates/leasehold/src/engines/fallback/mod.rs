@@ -19,7 +19,7 @@ use crate::engine::{
     Reply, Request, Usage,
 };
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use health::Health;
 use leasehold_core::access::{Access, AccessLease, AccessReply, WhichStore};
 use leasehold_core::{ClaimId, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName};

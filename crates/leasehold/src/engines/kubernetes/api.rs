@@ -5,7 +5,7 @@ use super::credentials::{RequestAuth, Secret};
 use crate::error::Error;
 use crate::net::http::{self, Http};
 use crate::net::tls::{self, Pem};
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, Request, Response, StatusCode, Url};
 use serde_json::Value;

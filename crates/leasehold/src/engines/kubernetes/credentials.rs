@@ -2,7 +2,7 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::net::file;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use chrono::DateTime;
 use leasehold_core::Instant;
 use serde_json::Value;

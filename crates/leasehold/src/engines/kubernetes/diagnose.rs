@@ -8,7 +8,7 @@ use crate::engines::record::store_clock;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::finding::text::quoted;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use reqwest::Method;
 use serde_json::json;
 

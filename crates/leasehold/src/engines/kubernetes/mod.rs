@@ -26,7 +26,7 @@ use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use api::{Api, ApiResponse};
 use cluster::{Cluster, LeaseNames};
 use lease::{LABEL_KEY, Lease, field_manager, remove_record_patch, resource_version, with_record};

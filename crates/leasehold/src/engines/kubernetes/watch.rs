@@ -3,7 +3,7 @@
 use super::Namespace;
 use super::lease::Lease;
 use crate::engines::record::store::Stored;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use reqwest::{Method, Response};
 use serde_json::Value;

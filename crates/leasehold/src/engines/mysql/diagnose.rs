@@ -6,7 +6,7 @@ use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::net::dial;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use mysql_async::prelude::Queryable;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -3,7 +3,7 @@
 use super::errors;
 use crate::engines::record::link::IoTask;
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, Params, Row, Value};

@@ -6,8 +6,8 @@ use super::profile::Profile;
 use super::transport::{Transport, to_error};
 use crate::error::Error;
 use crate::net::file;
+use crate::runtime::system::user_paths;
 use crate::url::settings::StoreUrl;
-use crate::world::system::user_paths;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
 use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -47,7 +47,7 @@ impl BucketOpener<'_> {
             builder = builder.with_config(Key::S3Endpoint, endpoint);
         }
         #[cfg(feature = "_simulation")]
-        if crate::world::simulation::current().is_some() {
+        if crate::runtime::simulation::current().is_some() {
             let builder = builder.with_skip_signature(true).with_http_connector(self.transport);
             return Ok((Arc::new(builder.build().map_err(settings_error)?), Vec::new()));
         }

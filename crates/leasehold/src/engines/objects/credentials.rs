@@ -5,7 +5,7 @@
 
 use crate::error::Error;
 use crate::net::dial;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use object_store::CredentialProvider;
 use std::fmt;
@@ -48,7 +48,7 @@ pub(super) struct RenewingProvider<T>(Arc<Renewer<T>>);
 
 struct Renewer<T> {
     world: Runtime,
-    /// True if the thread of `world` serves only these renewals.
+    /// True if the thread of `runtime` serves only these renewals.
     owns_runtime: bool,
     failure: RenewalFailure,
     state: Mutex<RenewalState<T>>,

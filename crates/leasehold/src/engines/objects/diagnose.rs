@@ -6,7 +6,7 @@ use crate::engines::record::store::RecordStore;
 use crate::engines::record::store_clock;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use std::time::Duration;
 
 /// A larger skew gets a warning. S3 rejects requests from a host whose clock is 15 minutes off.

@@ -28,7 +28,7 @@ use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use config::Bucket;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};

@@ -5,7 +5,7 @@
 
 use super::transport::{no_conditional_writes, to_error};
 use crate::error::{Error, ErrorKind};
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use futures_util::future::select;
 use object_store::path::Path;
 use object_store::{

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::net::file;
-use crate::world::system::user_paths;
+use crate::runtime::system::user_paths;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;

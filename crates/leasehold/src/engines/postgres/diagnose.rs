@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::net::dial;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;

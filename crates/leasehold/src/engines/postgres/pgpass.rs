@@ -1,7 +1,7 @@
 //! The password file of libpq: `~/.pgpass`, or the one that `PGPASSFILE` names.
 
 use crate::net::file;
-use crate::world::system::user_paths;
+use crate::runtime::system::user_paths;
 use std::path::Path;
 
 /// Returns the password of the first line that matches host, port, database and user. Like libpq,

@@ -7,7 +7,7 @@
 use super::locks::Locks;
 use super::store::{OpenClaim, RecordStore};
 use crate::engine::{Operation, Request};
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use leasehold_core::table::Record;
 use std::collections::BTreeSet;

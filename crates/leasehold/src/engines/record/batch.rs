@@ -9,7 +9,7 @@ use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
 use leasehold_core::{RequestError, ResourceName};
 use std::pin::pin;

@@ -8,7 +8,7 @@
 use super::stamps::{self, Stamp};
 use super::store::{Stored, TIME_ZERO};
 use super::text::{self, ClientLines};
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::table::{HoldState, LeaseId, Record};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use rustc_hash::FxHashMap;

@@ -3,7 +3,7 @@
 use super::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use futures_util::future::{Either, select};
 use std::io;
 use std::pin::{Pin, pin};

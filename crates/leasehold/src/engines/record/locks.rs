@@ -10,7 +10,7 @@ use super::text::{self, ClientLines};
 use super::uncontended::UncontendedHold;
 use crate::engine::{Inspection, Operation, Reply, Request};
 use crate::error::Error;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::table::{ClaimRequest, Outcome, Record, RecordReply, RenewRequest, Tokens};
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, RenewReply, ResourceName,

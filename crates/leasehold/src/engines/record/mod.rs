@@ -34,7 +34,7 @@ use crate::engine::{
     Request, cannot_arbitrate,
 };
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::{
     ClaimId, ClaimReply, Durability, Instant, RenewReply, RequestError, ResourceName,

@@ -4,7 +4,7 @@ use super::locks::Locks;
 use super::store::{Polling, RecordStore, Stored};
 use super::text;
 use crate::engine::Event;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;

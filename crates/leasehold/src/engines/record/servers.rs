@@ -2,9 +2,9 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
+use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use crate::url::settings::{self, StoreUrl, decode};
-use crate::world::Runtime;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

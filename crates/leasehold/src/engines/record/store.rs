@@ -3,7 +3,7 @@
 use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{
     Blocker, ClaimId, Grant, HoldPolicy, Instant, LeaseSpan, ReqNo, ResourceName, Token,
 };

@@ -7,7 +7,7 @@
 use super::leases::StoreTimes;
 use crate::error::{Error, ErrorKind};
 use crate::net::http::Http;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use std::sync::Mutex;
 use std::time::Duration;

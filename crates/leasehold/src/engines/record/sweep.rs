@@ -4,7 +4,7 @@ use super::locks::Locks;
 use super::store::{RecordStore, Stored};
 use super::text;
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
 use std::sync::Mutex;

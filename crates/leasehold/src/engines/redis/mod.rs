@@ -16,8 +16,8 @@ use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request, Usage,
 };
 use crate::error::Error;
+use crate::runtime::Unpoisoned;
 use crate::url::{Scheme, Url, clean_url};
-use crate::world::Unpoisoned;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use lock::NAME;
 use lock::events::NodeEventInbox;

@@ -1,8 +1,8 @@
 //! Parses the URL of a lock database and finds the default one.
 
 use crate::error::Error;
+use crate::runtime::system::user_paths;
 use crate::url::{clean_url, from_drive, invalid_option};
-use crate::world::system::user_paths;
 use percent_encoding::percent_decode_str;
 use std::env;
 use std::path::{Path, PathBuf};

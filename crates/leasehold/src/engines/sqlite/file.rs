@@ -2,9 +2,9 @@
 
 use super::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::world::Runtime;
-use crate::world::disk::FileSystem;
-use crate::world::system::{files, user_paths};
+use crate::runtime::Runtime;
+use crate::runtime::disk::FileSystem;
+use crate::runtime::system::{files, user_paths};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind as IoKind};
 use std::path::{Path, PathBuf};

@@ -22,7 +22,7 @@ use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request,
 };
 use crate::error::Error;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use config::Config;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::fmt;

@@ -7,7 +7,7 @@
 use super::worker::{Job, timeout_error};
 use crate::engine::{EventSender, Operation, Request};
 use crate::error::Error;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::{ClaimId, Instant};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;

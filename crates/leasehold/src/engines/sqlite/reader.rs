@@ -8,8 +8,8 @@ use super::view;
 use super::worker::{NAME, closed_error};
 use crate::engine::{Capabilities, Engine, EngineFuture, Inspection, Reach, Reply, Request};
 use crate::error::Error;
-use crate::world::system::files;
-use crate::world::{self, Runtime};
+use crate::runtime::system::files;
+use crate::runtime::{self, Runtime};
 use leasehold_core::{Instant, ResourceName};
 use rusqlite::{Connection, OpenFlags, Result as SqlResult};
 use std::fs;
@@ -37,7 +37,7 @@ impl ReadOnlyEngine {
         {
             return Err(missing_dir_error(parent));
         }
-        let boot = world::boot_id().map_err(unknown_boot_error)?;
+        let boot = runtime::boot_id().map_err(unknown_boot_error)?;
         let reader = ReadOnlyEngine { path: config.path, world: world.clone(), boot };
         reader.read(world.now() + OPEN_TIMEOUT, &|_, _| Ok(()))?;
         Ok(reader)

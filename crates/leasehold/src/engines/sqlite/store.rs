@@ -8,8 +8,8 @@ use super::sweep::Sweep;
 use crate::engine::Context;
 use crate::engine::labels::Labels;
 use crate::error::{Error, ErrorKind};
-use crate::world::system::files;
-use crate::world::{self, Runtime};
+use crate::runtime::system::files;
+use crate::runtime::{self, Runtime};
 use leasehold_core::Token;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Result as SqlResult};
@@ -77,7 +77,7 @@ pub(super) fn unknown_boot_error(error: std::io::Error) -> Error {
 impl Store {
     /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
-        let boot = world::boot_id().map_err(unknown_boot_error)?;
+        let boot = runtime::boot_id().map_err(unknown_boot_error)?;
         let client_info = serde_json::to_string(context.client_info())
             .expect("strings and a number are always JSON");
         let mut store = Store {
@@ -413,8 +413,8 @@ mod tests {
 
     #[test]
     fn boot_id_is_stable() {
-        let name = world::boot_id().unwrap();
-        assert_eq!(name, world::boot_id().unwrap());
+        let name = runtime::boot_id().unwrap();
+        assert_eq!(name, runtime::boot_id().unwrap());
         assert!(name.len() > 20, "{name}");
     }
 }

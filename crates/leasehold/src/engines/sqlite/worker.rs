@@ -7,7 +7,7 @@ use super::view;
 use super::wake::{WakeDir, WakeSocket};
 use crate::engine::{Context, Event, EventSender, Inspection, Operation, Reply, Request};
 use crate::error::{Error, ErrorKind};
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::mpsc::Receiver;

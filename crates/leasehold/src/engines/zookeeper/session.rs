@@ -3,7 +3,7 @@
 use super::messages::{Message, Reader, Stat, code, opcode};
 use crate::engine::changes::{NextChange, Subscribers};
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::select;
 use std::collections::VecDeque;
 use std::io;

@@ -5,7 +5,7 @@ mod pool;
 use crate::error::Error;
 use crate::net::tls::{self, Remedies, Roots, client_config};
 use crate::net::{Verify, dial};
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use chrono::DateTime;
 use leasehold_core::Instant;
 use pool::HttpPool;

@@ -117,7 +117,7 @@ pub(crate) fn build_verifier(
         Roots::System => CertificateVerifier::new(system_root_store()?, verify),
         // Reading them would take longer than the rest of a simulated scene.
         #[cfg(feature = "_simulation")]
-        Roots::SystemIfAny if crate::world::simulation::current().is_some() => empty(),
+        Roots::SystemIfAny if crate::runtime::simulation::current().is_some() => empty(),
         Roots::SystemIfAny => {
             system_root_store().map_or_else(|_| empty(), |it| CertificateVerifier::new(it, verify))
         }

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use leasehold::conformance::{Requester, Store};
 use leasehold::engine::{ClientInfo, Event, Operation, Request};
 use leasehold::engines::sqlite::SqliteEngine;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Error, Instant, ResourceName};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, ReleaseMode, ReleaseReply, ReqNo,

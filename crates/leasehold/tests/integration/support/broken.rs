@@ -7,7 +7,7 @@ use leasehold::engine::{
     Request,
 };
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     Block, Blocker, ClaimReply, Grant, LeaseSpan, PermitRequest, ReleaseMode, ReleaseReply,

@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::etcd;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 pub use leasehold_testkit::etcd::EtcdServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -4,7 +4,7 @@ use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::engines::open_with_fallback;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold::{Instant, ResourceName, Timing};
 use std::sync::Arc;
 

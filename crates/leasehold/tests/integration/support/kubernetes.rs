@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::kubernetes;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 pub use leasehold_testkit::kubernetes::KubeServer;
 use std::sync::{Arc, OnceLock};
 

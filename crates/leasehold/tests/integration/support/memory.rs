@@ -3,7 +3,7 @@
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use std::sync::Arc;
 
 pub fn open() -> impl Store {

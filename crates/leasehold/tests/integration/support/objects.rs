@@ -3,7 +3,7 @@
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::objects;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 pub use leasehold_testkit::minio::MinioServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};

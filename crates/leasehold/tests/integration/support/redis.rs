@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 pub use leasehold_testkit::redis::RedisServer;
 use leasehold_wire::{Call, Space};
 use std::collections::HashMap;

@@ -3,7 +3,7 @@
 use leasehold::conformance::Requester;
 use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseTerms, ReleaseMode, ReleaseReply, RenewReply, ReqNo,

@@ -5,7 +5,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::redis::quorum::RedlockEngine;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use leasehold_wire::Space;
 use leasehold_wire::quorum::QuorumKeys;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::sqlite::SqliteEngine;
-use leasehold::world::Runtime;
+use leasehold::runtime::Runtime;
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

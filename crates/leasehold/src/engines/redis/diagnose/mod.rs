@@ -15,8 +15,8 @@ use super::NAME;
 use crate::engines::redis::transport::config::{RedisOptions, Target};
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
+use crate::runtime::Runtime;
 use crate::url::{Scheme, Url};
-use crate::world::Runtime;
 use leasehold_core::ResourceName;
 use server::{Server, cmd};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use std::time::Duration;
 /// The minimum time between the first and the last reading of the clock.
 const MIN_CLOCK_SAMPLE_PERIOD: Duration = Duration::from_millis(300);
 
-/// Checks the server that `url` names. Runs on the thread of `world`.
+/// Checks the server that `url` names. Runs on the thread of `runtime`.
 ///
 /// # Errors
 /// The server cannot be reached, rejects the credentials, or stops responding.

@@ -4,7 +4,7 @@ use super::server::{Denial, KEY_TTL_MS, Server, as_list, as_number, as_text, cmd
 use crate::engines::redis::transport::script::eval_cmd;
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::{ClaimId, Instant, ReleaseMode};
 use leasehold_wire::{Reply, probe, release};
 use redis::{PushInfo, PushKind};

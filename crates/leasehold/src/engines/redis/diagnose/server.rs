@@ -8,7 +8,7 @@ use crate::engines::redis::transport::node::timeout_error;
 use crate::error::Error;
 use crate::finding::text;
 use crate::net::dial;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::ResourceName;
 use leasehold_wire::{Keys, Reply, Space};
 use redis::Cmd;

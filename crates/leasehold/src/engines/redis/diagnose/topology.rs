@@ -8,7 +8,7 @@ use crate::engines::redis::transport::connection::DeadlineWatch;
 use crate::engines::redis::{NAME, NodeEventInbox};
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use std::sync::Arc;
 
 /// Checks that the Sentinels agree on the primary, and then checks the primary.

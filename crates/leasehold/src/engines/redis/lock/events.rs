@@ -5,7 +5,7 @@ use super::notifications::Notifications;
 use crate::engine::{Context, Event};
 use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
 use crate::engines::redis::transport::servers::Servers;
-use crate::world::{CallerRuntime, Unpoisoned};
+use crate::runtime::{CallerRuntime, Unpoisoned};
 use leasehold_core::ResourceName;
 use leasehold_wire::{SLOTS, Space};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -7,7 +7,7 @@ use super::locks::Locks;
 use super::{permits, registry};
 use crate::engine::{Operation, Request};
 use crate::engines::redis::transport::node::IO_TIMEOUT;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use futures_util::future::join_all;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use leasehold_wire::Record;

@@ -9,7 +9,7 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::to_replies;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use futures_util::{StreamExt, stream};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use leasehold_wire::{

@@ -16,7 +16,7 @@ use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{
     Block, Blocker, ClaimId, Durability, Instant, LeaseSpan, ReleaseMode, RenewReply, Renewed,
     ResourceName,

@@ -7,7 +7,7 @@ use crate::engines::redis::transport::connection::{Connection, DeleteIfEqual};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::single_reply;
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{ReleaseMode, ReleaseReply};
 use leasehold_wire::{Call, NativeClaim, ReleaseOutcome, Reply as WireReply, release};
 use std::iter::repeat_n;

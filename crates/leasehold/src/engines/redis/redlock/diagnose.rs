@@ -7,7 +7,7 @@ use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::diagnose as single;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use futures_util::future::join_all;
 
 /// Single-server checks that do not apply to a quorum. A server that lost its data, or was replaced

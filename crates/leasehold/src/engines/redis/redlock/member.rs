@@ -7,7 +7,7 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use leasehold_wire::quorum::Membership;
 use leasehold_wire::{Call, Reply};

@@ -10,7 +10,7 @@ use super::member::{Member, eval_on};
 use crate::engines::redis::transport::errors::REPLICA_ERROR;
 use crate::engines::redis::transport::script::to_replies;
 use crate::error::{Error, ErrorKind};
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;

@@ -29,8 +29,8 @@ use crate::engine::{
     Reply, Request, map_error,
 };
 use crate::error::{Error, ErrorKind};
+use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
 use crate::url::CredentialSource;
-use crate::world::{CallerRuntime, Runtime, Unpoisoned};
 use config::Config;
 use futures_util::future::join_all;
 use gate::Gate;

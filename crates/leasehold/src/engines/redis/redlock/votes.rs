@@ -4,7 +4,7 @@ use super::Quorum;
 use super::member::eval_on;
 use crate::engine::{Event, Request};
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ReleaseMode;

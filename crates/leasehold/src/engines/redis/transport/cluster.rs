@@ -11,7 +11,7 @@ use super::script::to_replies;
 use super::slots::SlotOwners;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;

@@ -14,7 +14,7 @@ use super::node::{ConnKind, Node};
 use super::script::{eval_cmd, single_reply, to_replies};
 use crate::engine::Request;
 use crate::error::Error;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use leasehold_core::{Durability, Instant};
 use leasehold_wire::{Call, Reply, Space};
 use redis::{Cmd, cmd};

@@ -5,7 +5,7 @@
 
 use super::socket::Socket;
 use crate::engine::changes::{NextChange, Subscribers};
-use crate::world::{Runtime, Unpoisoned};
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use redis::{Cmd, Parser, PushInfo, PushKind, Value};
 use rustc_hash::FxHashSet;

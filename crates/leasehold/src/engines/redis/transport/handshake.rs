@@ -8,7 +8,7 @@ use super::script::{eval_cmd, to_replies};
 use super::{shards, socket};
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use leasehold_core::Instant;
 use leasehold_wire::{ALL, Call, Reply, counter, probe, raise, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};

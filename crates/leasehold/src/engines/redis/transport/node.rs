@@ -11,7 +11,7 @@ use super::handshake::{self, Handshake};
 use super::sentinel;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::{CallerRuntime, Runtime, Unpoisoned};
+use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
 use futures_util::future::{Either, abortable, select};
 use leasehold_core::Instant;
 use redis::cmd;

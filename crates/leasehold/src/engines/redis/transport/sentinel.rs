@@ -7,7 +7,7 @@ use super::node::{IO_TIMEOUT, Node};
 use super::script::single_reply;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::world::Unpoisoned;
+use crate::runtime::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;

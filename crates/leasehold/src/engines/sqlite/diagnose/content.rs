@@ -4,7 +4,7 @@ use crate::engines::sqlite::file::with_suffix;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
 use crate::finding::Finding;
 use crate::finding::text;
-use crate::world::Runtime;
+use crate::runtime::Runtime;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use std::fs::File;
@@ -18,7 +18,7 @@ const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs all content checks, or none if the file does not exist yet.
 pub(super) fn check_all(path: &Path, world: &Runtime) -> Vec<Finding> {
-    let Ok(path) = crate::world::system::files::canonical(path) else { return Vec::new() };
+    let Ok(path) = crate::runtime::system::files::canonical(path) else { return Vec::new() };
     // Opening anything but a regular file, such as a pipe, could wait forever.
     if !path.is_file() {
         return Vec::new();

@@ -11,14 +11,14 @@ use super::store::unknown_boot_error;
 use super::worker::NAME;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::{Runtime, boot_id};
+use crate::runtime::{Runtime, boot_id};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Bounds all checks together: a network file system without its server never responds.
 const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Checks the file that `url` names. Runs on the thread of `world`.
+/// Checks the file that `url` names. Runs on the thread of `runtime`.
 ///
 /// # Errors
 /// `Config` for an invalid URL, `Permission` if the file cannot be inspected, `Unavailable` if its

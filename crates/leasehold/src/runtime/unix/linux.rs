@@ -60,7 +60,7 @@ impl Alarm {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::boottime;
+    use crate::runtime::boottime;
     use std::time::Duration;
 
     #[test]

@@ -4,10 +4,10 @@
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;
+#[cfg(feature = "redis")]
+mod caller_runtime;
 #[cfg(feature = "sqlite")]
 pub(crate) mod disk;
-#[cfg(feature = "redis")]
-mod runtime;
 #[cfg(feature = "_simulation")]
 pub(crate) mod simulation;
 #[cfg_attr(unix, path = "unix/mod.rs")]
@@ -19,7 +19,7 @@ mod unpoisoned;
 #[cfg(any(test, not(target_os = "linux")))]
 pub(crate) use alarm::Alarm;
 #[cfg(feature = "redis")]
-pub(crate) use runtime::CallerRuntime;
+pub(crate) use caller_runtime::CallerRuntime;
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use system::Alarm;
 #[cfg(feature = "sqlite")]

@@ -1,6 +1,6 @@
 //! The files of a lock database on Windows. They inherit the access permissions of their directory.
 
-use crate::world::disk::{FileInfo, FileSystem, FreeSpace};
+use crate::runtime::disk::{FileInfo, FileSystem, FreeSpace};
 use std::fs::{self, File};
 use std::io;
 use std::os::windows::ffi::OsStrExt;
@@ -109,7 +109,7 @@ pub(crate) fn user_and_group() -> Option<(u32, u32)> {
 
 /// The owner of a file or a link, on systems with permission bits.
 #[cfg(feature = "diagnose")]
-pub(crate) fn ownership(_: &Path) -> Option<crate::world::disk::Ownership> {
+pub(crate) fn ownership(_: &Path) -> Option<crate::runtime::disk::Ownership> {
     None
 }
 

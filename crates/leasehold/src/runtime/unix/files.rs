@@ -1,6 +1,6 @@
 //! The files of a lock database on Unix: their file system, their identity and their owner.
 
-use crate::world::disk::{FileInfo, FileSystem, FreeSpace};
+use crate::runtime::disk::{FileInfo, FileSystem, FreeSpace};
 use rustix::fs::{Access, Gid, Mode, OFlags, Uid, access, fchown, open, statfs, statvfs};
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -153,10 +153,10 @@ pub(crate) fn user_and_group() -> Option<(u32, u32)> {
 
 /// The owner of a file or a link, on systems with permission bits.
 #[cfg(feature = "diagnose")]
-pub(crate) fn ownership(path: &Path) -> Option<crate::world::disk::Ownership> {
+pub(crate) fn ownership(path: &Path) -> Option<crate::runtime::disk::Ownership> {
     let metadata = fs::symlink_metadata(path).ok()?;
     let (user, group, mode) = (metadata.uid(), metadata.gid(), metadata.mode());
-    Some(crate::world::disk::Ownership { user, group, mode })
+    Some(crate::runtime::disk::Ownership { user, group, mode })
 }
 
 #[cfg(test)]
