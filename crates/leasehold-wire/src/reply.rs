@@ -79,12 +79,16 @@ impl Record {
     pub fn read(value: &[u8]) -> Record {
         let parsed = match value {
             [] => Some(Record::Free),
-            [b'~', rest @ ..] => claim_and_delay(rest).map(|(claim, _)| Record::Cooldown(claim)),
-            [b'!', rest @ ..] => claim_and_delay(rest).map(|(claim, _)| Record::Revoked(claim)),
+            [b'~', rest @ ..] => {
+                parse_claim_and_lock_delay(rest).map(|(claim, _)| Record::Cooldown(claim))
+            }
+            [b'!', rest @ ..] => {
+                parse_claim_and_lock_delay(rest).map(|(claim, _)| Record::Revoked(claim))
+            }
             // Without the `+`, a foreign client wrote these 32 digits.
-            bytes => claim_and_delay(bytes)
+            bytes => parse_claim_and_lock_delay(bytes)
                 .filter(|_| bytes.contains(&b'+'))
-                .map(|(claim, delay)| Record::Held(claim, delay)),
+                .map(|(claim, lock_delay)| Record::Held(claim, lock_delay)),
         };
         parsed.unwrap_or_else(|| Record::Foreign(value.to_vec()))
     }
@@ -101,14 +105,14 @@ impl Record {
 }
 
 /// Reads `<claim>`, `<claim>+` or `<claim>+<delay_ms>`.
-fn claim_and_delay(bytes: &[u8]) -> Option<(ClaimId, Duration)> {
+fn parse_claim_and_lock_delay(bytes: &[u8]) -> Option<(ClaimId, Duration)> {
     let text = std::str::from_utf8(bytes).ok()?;
-    let (claim, delay_ms) = match text.split_once('+') {
+    let (claim, lock_delay_ms) = match text.split_once('+') {
         Some((claim, "")) => (claim, 0),
-        Some((claim, delay_ms)) => (claim, delay_ms.parse().ok()?),
+        Some((claim, lock_delay_ms)) => (claim, lock_delay_ms.parse().ok()?),
         None => (text, 0),
     };
-    Some((claim.parse().ok()?, Duration::from_millis(delay_ms)))
+    Some((claim.parse().ok()?, Duration::from_millis(lock_delay_ms)))
 }
 
 /// The value of a lock's key, and its remaining TTL.

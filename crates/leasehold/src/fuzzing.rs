@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 pub fn url(url: &str) {
     static CONTEXT: OnceLock<Context> = OnceLock::new();
     let context = CONTEXT.get_or_init(|| Context {
-        world: World::with_thread("fuzzing").expect("a thread can be spawned"),
+        runtime: World::with_thread("fuzzing").expect("a thread can be spawned"),
         client: 1,
         about: ClientInfo::this_process(None),
         events: EventSender::new(|_| {}),

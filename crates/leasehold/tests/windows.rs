@@ -50,19 +50,19 @@ mod redis_store {
         Fixture {
             url: std::env::var("LEASEHOLD_TEST_REDIS_URL").expect("LEASEHOLD_TEST_REDIS_URL"),
             prefix: format!("{:x}:", Runtime::unique_id()),
-            world: Runtime::with_thread("redis").unwrap(),
+            runtime: Runtime::with_thread("redis").unwrap(),
         }
     }
 
     struct Fixture {
         url: String,
         prefix: String,
-        world: Runtime,
+        runtime: Runtime,
     }
 
     impl Store for Fixture {
         fn world(&self) -> &Runtime {
-            &self.world
+            &self.runtime
         }
 
         fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

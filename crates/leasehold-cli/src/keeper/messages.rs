@@ -120,7 +120,7 @@ pub enum CommandOutcome {
 
 impl CommandOutcome {
     /// Returns true if the command finished its job, so that the `--min-hold` cooldown applies.
-    pub fn is_done(self, failure_is_done: bool) -> bool {
+    pub fn has_completed_job(self, failure_is_done: bool) -> bool {
         match self {
             CommandOutcome::Exited(0) => true,
             // A shell reports a child that a signal terminated as 128 + the signal.

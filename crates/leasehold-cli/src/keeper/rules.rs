@@ -210,7 +210,7 @@ impl TreeRules {
     }
 
     /// Returns true until the tree is signalled.
-    pub fn is_watching(&self) -> bool {
+    pub fn is_unsignalled(&self) -> bool {
         self.stage == TreeStage::Watching
     }
 

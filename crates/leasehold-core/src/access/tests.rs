@@ -64,7 +64,7 @@ struct SearchState {
     /// In ticks.
     lock_ttl: u8,
     /// How many more access requests may be abandoned and arrive late.
-    max_late: u8,
+    late_requests_left: u8,
 }
 
 fn index(store: WhichStore) -> usize {
@@ -149,8 +149,11 @@ impl SearchState {
             let mut state = self.clone();
             if let Some(request) = state.processes[id].request.take() {
                 // The previous request is abandoned, and may still arrive.
-                let Some(max_late) = self.max_late.checked_sub(1) else { continue };
-                (state.max_late, state.processes[id].abandoned) = (max_late, Some(request));
+                let Some(late_requests_left) = self.late_requests_left.checked_sub(1) else {
+                    continue;
+                };
+                (state.late_requests_left, state.processes[id].abandoned) =
+                    (late_requests_left, Some(request));
             }
             states.push(state.with(id, |process| {
                 process.reply = None;
@@ -312,8 +315,8 @@ impl SearchState {
 }
 
 /// Visits every reachable state. Returns the first violation and the number of states.
-fn search(variant: Variant, lock_ttl: u8, max_late: u8) -> (Option<&'static str>, usize) {
-    let start = SearchState { lock_ttl, max_late, ..SearchState::default() };
+fn search(variant: Variant, lock_ttl: u8, late_requests_left: u8) -> (Option<&'static str>, usize) {
+    let start = SearchState { lock_ttl, late_requests_left, ..SearchState::default() };
     // Store only hashes: the states themselves would take gigabytes.
     let hasher = RandomState::new();
     let mut seen = HashSet::from([hasher.hash_one(&start)]);
@@ -371,7 +374,7 @@ fn join(store: WhichStore) -> AccessOperation {
 }
 
 #[test]
-fn locks_stay_in_database_after_last_change() {
+fn second_store_stays_active_when_epochs_run_out() {
     let mut record = AccessRecord::default();
     let mut number = 0;
     let mut change = |store| {

@@ -24,7 +24,7 @@ impl Requester {
     /// # Errors
     /// Those of `open`.
     pub async fn open<F>(
-        (world, client, about): (&Runtime, u64, ClientInfo),
+        (runtime, client, about): (&Runtime, u64, ClientInfo),
         open: impl FnOnce(Context) -> F,
     ) -> Result<(Requester, UnboundedReceiver<Event>), Error>
     where
@@ -43,7 +43,7 @@ impl Requester {
         let events = events.with_capacity_handler(move |claim, in_use| {
             reported.locked().insert(claim, in_use);
         });
-        let engine = open(Context { world: world.clone(), client, about, events }).await?;
+        let engine = open(Context { world: runtime.clone(), client, about, events }).await?;
         Ok((Requester { engine, replies, capacities }, receiver))
     }
 

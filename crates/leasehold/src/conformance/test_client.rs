@@ -55,10 +55,10 @@ pub(super) struct TestClient {
 
 impl TestClient {
     pub(super) async fn new(store: &dyn Store) -> TestClient {
-        let timer = Timer { world: store.world().clone(), timeout: store.timeout() };
-        let id = timer.world.random();
+        let timer = Timer { runtime: store.world().clone(), timeout: store.timeout() };
+        let id = timer.runtime.random();
         let open = |context| async { Ok(store.connect(context).await) };
-        let opened = Requester::open((&timer.world, id, client_info(id)), open).await;
+        let opened = Requester::open((&timer.runtime, id, client_info(id)), open).await;
         let (engine, inbox) = opened.expect("the fixture connects or panics");
         TestClient { id, engine, timer, inbox, pending: Vec::new() }
     }
@@ -81,7 +81,7 @@ impl TestClient {
             engine: self.engine.clone(),
             timer: self.timer.clone(),
             resource: resource.clone(),
-            claim: ClaimId::new(self.id, self.timer.world.random()),
+            claim: ClaimId::new(self.id, self.timer.runtime.random()),
             want: PermitRequest::MUTEX,
             terms: long_terms(),
             req_no: 0,
@@ -158,7 +158,7 @@ impl TestClient {
             if let Some(at) = self.pending.iter().position(|event| pick(event).is_some()) {
                 return pick(&self.pending.remove(at)).expect("the event has just matched");
             }
-            match self.timer.world.timeout_at(deadline, self.inbox.recv()).await {
+            match self.timer.runtime.timeout_at(deadline, self.inbox.recv()).await {
                 Some(Some(event)) => self.pending.push(event),
                 Some(None) => panic!("the event stream closed before {label}"),
                 None => panic!("{label} did not arrive within {timeout:?}; got {:?}", self.pending),
@@ -169,18 +169,18 @@ impl TestClient {
 
 #[derive(Clone)]
 struct Timer {
-    world: Runtime,
+    runtime: Runtime,
     timeout: Duration,
 }
 
 impl Timer {
     fn deadline(&self) -> Instant {
-        self.world.now() + self.timeout
+        self.runtime.now() + self.timeout
     }
 
     async fn run<T>(&self, reply: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let limit = self.timeout * 2;
-        let reply = self.world.timeout_at(self.world.now() + limit, reply).await;
+        let reply = self.runtime.timeout_at(self.runtime.now() + limit, reply).await;
         reply.unwrap_or_else(|| panic!("a request did not complete within {limit:?}"))
     }
 }
@@ -293,12 +293,12 @@ impl Attempt {
                 ClaimReply::Queued(_) | ClaimReply::Busy(_) => {}
             }
             assert!(
-                self.timer.world.now() < deadline,
+                self.timer.runtime.now() < deadline,
                 "{:?} was not granted {:?} within {timeout:?}",
                 self.claim,
                 self.resource
             );
-            self.timer.world.sleep(POLL_INTERVAL).await;
+            self.timer.runtime.sleep(POLL_INTERVAL).await;
         }
     }
 

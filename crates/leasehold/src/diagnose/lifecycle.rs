@@ -44,7 +44,7 @@ pub(super) struct FailedStep {
 ///
 /// # Errors
 /// The first step that has failed.
-pub(super) async fn run_checks(url: &str, world: &Runtime) -> Result<Vec<Finding>, FailedStep> {
+pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, FailedStep> {
     let first = connect(url).await.map_err(FailedStep::at_connect)?;
     let second = match connect(url).await {
         Ok(second) => second,
@@ -60,7 +60,7 @@ pub(super) async fn run_checks(url: &str, world: &Runtime) -> Result<Vec<Finding
         for id in [MUTEX].into_iter().chain(capabilities.permits.then_some(SEMAPHORE)) {
             let clients = [&first, &second];
             let mut lock =
-                TestLock { id, name: &name, clients, world, step: "acquire", token: None };
+                TestLock { id, name: &name, clients, runtime, step: "acquire", token: None };
             let notified_after = lock.run().await;
             let failed = |error| FailedStep { id, step: lock.step, error };
             findings.push(report_success(
@@ -84,7 +84,7 @@ struct TestLock<'a> {
     id: &'static str,
     name: &'a str,
     clients: [&'a Client; 2],
-    world: &'a Runtime,
+    runtime: &'a Runtime,
     /// The step in progress.
     step: &'static str,
     /// The token of the last grant.
@@ -162,7 +162,7 @@ impl TestLock<'_> {
 
     async fn wait_until_queued(&self) -> Result<(), Error> {
         while self.clients[0].inspect(self.name).await?.waiters.is_empty() {
-            self.world.sleep(QUEUE_POLL_INTERVAL).await;
+            self.runtime.sleep(QUEUE_POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -53,11 +53,11 @@ async fn run_on_thread(
     fallback: Option<&str>,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let world = Runtime::with_thread("leasehold-doctor")
+    let runtime = Runtime::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
-    let thread = RuntimeGuard(world.clone());
+    let thread = RuntimeGuard(runtime.clone());
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
-    let findings = world.spawn_with_output(async move {
+    let findings = runtime.spawn_with_output(async move {
         check_all(&url, fallback.as_deref(), &thread.0, read_only).await
     });
     findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
@@ -74,10 +74,10 @@ impl Drop for RuntimeGuard {
 async fn check_all(
     url: &str,
     fallback: Option<&str>,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let mut findings = check_stores(url, fallback, world, read_only).await?;
+    let mut findings = check_stores(url, fallback, runtime, read_only).await?;
     findings.extend([url].into_iter().chain(fallback).filter_map(check_tls));
     Ok(findings)
 }
@@ -95,13 +95,13 @@ fn check_tls(url: &str) -> Option<Finding> {
 async fn check_stores(
     url: &str,
     fallback: Option<&str>,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let Some(database) = fallback else { return check_store(url, world, read_only).await };
+    let Some(database) = fallback else { return check_store(url, runtime, read_only).await };
     // The database must be up, unlike the first store.
-    let second = check_store(database, world, read_only).await?;
-    let first = check_store(url, world, read_only).await;
+    let second = check_store(database, runtime, read_only).await?;
+    let first = check_store(url, runtime, read_only).await;
     let mut findings =
         first.unwrap_or_else(|error| vec![fallback::first_store_unreachable(&error)]);
     findings.extend(second);
@@ -112,14 +112,14 @@ async fn check_stores(
 }
 
 /// Runs the engine-specific checks, and then those that acquire locks.
-async fn check_store(url: &str, world: &Runtime, read_only: bool) -> Result<Vec<Finding>, Error> {
-    let (mut findings, latency_id) = match engine_checks(url, world, read_only).await {
+async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Vec<Finding>, Error> {
+    let (mut findings, latency_id) = match engine_checks(url, runtime, read_only).await {
         Err(error)
             if !read_only
                 && error.kind() == ErrorKind::Permission
                 && can_read(url).await == Ok(true) =>
         {
-            let (mut findings, _) = engine_checks(url, world, true).await?;
+            let (mut findings, _) = engine_checks(url, runtime, true).await?;
             findings.push(FailedStep::at_connect(error).into_skipped());
             return Ok(findings);
         }
@@ -136,7 +136,7 @@ async fn check_store(url: &str, world: &Runtime, read_only: bool) -> Result<Vec<
     let stand_in = crate::engines::sqlite::diagnose::TempDatabase::if_absent(url)?;
     #[cfg(feature = "sqlite")]
     let url = stand_in.as_ref().map_or(url, |stand_in| stand_in.url());
-    match lifecycle::run_checks(url, world).await {
+    match lifecycle::run_checks(url, runtime).await {
         Ok(passed) => {
             findings.extend(passed);
             if let Some(id) = latency_id {
@@ -196,7 +196,7 @@ async fn can_read(url: &str) -> Result<bool, Error> {
 )]
 async fn engine_checks(
     url: &str,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<(Vec<Finding>, Option<&'static str>), Error> {
     Ok(match Url::parse(url).scheme() {
@@ -204,35 +204,36 @@ async fn engine_checks(
         Some(Scheme::Objects | Scheme::Kubernetes) if read_only => (Vec::new(), None),
         #[cfg(feature = "sqlite")]
         Some(Scheme::Sqlite) => {
-            (crate::engines::sqlite::diagnose::diagnose(url, world).await?, None)
+            (crate::engines::sqlite::diagnose::diagnose(url, runtime).await?, None)
         }
         #[cfg(feature = "redis")]
         Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
-            (crate::engines::redis::diagnose::diagnose(url, world, read_only).await?, None)
+            (crate::engines::redis::diagnose::diagnose(url, runtime, read_only).await?, None)
         }
         #[cfg(feature = "redis")]
-        Some(Scheme::Redlock) => {
-            (crate::engines::redis::redlock::diagnose::diagnose(url, world, read_only).await?, None)
-        }
+        Some(Scheme::Redlock) => (
+            crate::engines::redis::redlock::diagnose::diagnose(url, runtime, read_only).await?,
+            None,
+        ),
         #[cfg(feature = "postgres")]
         Some(Scheme::Postgres) => (
-            crate::engines::postgres::diagnose::diagnose(url, world, read_only).await?,
+            crate::engines::postgres::diagnose::diagnose(url, runtime, read_only).await?,
             Some("postgres.latency"),
         ),
         #[cfg(feature = "mysql")]
         Some(Scheme::MySql) => {
-            (crate::engines::mysql::diagnose::diagnose(url, world).await?, Some("mysql.latency"))
+            (crate::engines::mysql::diagnose::diagnose(url, runtime).await?, Some("mysql.latency"))
         }
         Some(Scheme::Etcd) => (Vec::new(), Some("etcd.latency")),
         Some(Scheme::ZooKeeper) => (Vec::new(), Some("zookeeper.latency")),
         #[cfg(feature = "objects")]
         Some(Scheme::Objects) => (
-            crate::engines::objects::diagnose::diagnose(url, world).await?,
+            crate::engines::objects::diagnose::diagnose(url, runtime).await?,
             Some("objects.latency"),
         ),
         #[cfg(feature = "kubernetes")]
         Some(Scheme::Kubernetes) => (
-            crate::engines::kubernetes::diagnose::diagnose(url, world).await?,
+            crate::engines::kubernetes::diagnose::diagnose(url, runtime).await?,
             Some("kubernetes.latency"),
         ),
         // A store in memory has no checks. An unknown scheme is an error, as for a client.

@@ -94,7 +94,7 @@ impl EventSender {
         &self.monitoring
     }
 
-    /// For an engine that wraps another: forwards [`EventSender::on_capacity`] reports to `outer`, and
+    /// For an engine that wraps another: forwards [`EventSender::capacity`] reports to `outer`, and
     /// uses the labels of its claims.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
         EventSender { deliver: self.deliver, ..outer.clone() }

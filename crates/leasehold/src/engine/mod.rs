@@ -50,7 +50,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Permits.** Clients may disagree about how many permits a resource has. While it has claims,
 /// the number in use applies: an exclusive claim waits for all of them, and any other claim gets as
 /// many as it requests, up to all. A semaphore never shares the permits of a read-write lock: see
-/// [`PermitRequest::permits_of`]. The engine reports a mismatch with [`EventSender::on_capacity`].
+/// [`PermitRequest::permits_of`]. The engine reports a mismatch with [`EventSender::capacity`].
 ///
 /// **Clocks.** A lease expires only by the store's clock, or by a duration measured on a single
 /// client's clock, never by a client's wall clock. An engine never computes a deadline.

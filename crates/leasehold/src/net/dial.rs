@@ -123,13 +123,13 @@ pub(crate) fn causes<'a>(
 /// A handshake takes many round trips, so a single timeout would either rule out a distant store or
 /// be slow to detect a dead one. Any wake-up of `attempt` counts as progress.
 pub(crate) async fn with_stall_timeout<F: Future>(
-    world: &Runtime,
+    runtime: &Runtime,
     step_timeout: Duration,
     attempt: F,
 ) -> Option<F::Output> {
-    let (mut attempt, deadline) = (pin!(attempt), world.now() + MAX_CONNECT_DURATION);
-    while world.now() < deadline {
-        let (mut stalled, mut is_woken) = (pin!(world.sleep(step_timeout)), false);
+    let (mut attempt, deadline) = (pin!(attempt), runtime.now() + MAX_CONNECT_DURATION);
+    while runtime.now() < deadline {
+        let (mut stalled, mut is_woken) = (pin!(runtime.sleep(step_timeout)), false);
         let step = poll_fn(|context| {
             if let Poll::Ready(output) = attempt.as_mut().poll(context) {
                 return Poll::Ready(ControlFlow::Break(Some(output)));
@@ -155,7 +155,7 @@ pub(crate) async fn with_stall_timeout<F: Future>(
 /// # Errors
 /// The error of the attempt that failed last.
 pub(crate) async fn first_success<T, E, F>(
-    world: &Runtime,
+    runtime: &Runtime,
     attempts: impl IntoIterator<Item = F>,
 ) -> Option<Result<T, E>>
 where
@@ -168,7 +168,7 @@ where
         let result = if pending.peek().is_none() {
             running.next().await
         } else {
-            match select(running.next(), pin!(world.sleep_anywhere(ATTEMPT_DELAY))).await {
+            match select(running.next(), pin!(runtime.sleep_anywhere(ATTEMPT_DELAY))).await {
                 Either::Left((result, _)) => result,
                 Either::Right(_) => continue,
             }
@@ -217,24 +217,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshake_succeeds_and_stalled_one_times_out() {
-        let (world, second) = (Runtime::with_thread("dial").unwrap(), Duration::from_secs(1));
+        let (runtime, second) = (Runtime::with_thread("dial").unwrap(), Duration::from_secs(1));
         let handshake = async |steps: &[u32]| {
             for seconds in steps {
-                world.sleep(second * *seconds).await;
+                runtime.sleep(second * *seconds).await;
             }
         };
 
-        assert!(with_stall_timeout(&world, second * 2, handshake(&[1; 20])).await.is_some());
-        assert!(with_stall_timeout(&world, second * 2, handshake(&[1, 3, 1])).await.is_none());
+        assert!(with_stall_timeout(&runtime, second * 2, handshake(&[1; 20])).await.is_some());
+        assert!(with_stall_timeout(&runtime, second * 2, handshake(&[1, 3, 1])).await.is_none());
     }
 
     #[tokio::test]
     async fn silent_address_does_not_block_next_one() {
-        let world = Runtime::with_thread("dial").unwrap();
+        let runtime = Runtime::with_thread("dial").unwrap();
         let (silent, _queue) = silent_listener().await;
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [&silent, &server].map(|listener| listener.local_addr().unwrap());
-        let connected = first_success(&world, addresses.map(connect)).await.unwrap().unwrap();
+        let connected = first_success(&runtime, addresses.map(connect)).await.unwrap().unwrap();
         assert_eq!(connected.peer_addr().unwrap(), addresses[1]);
         assert!(sockopt::socket_keepalive(&connected).unwrap(), "idle connections are dropped");
         #[cfg(target_os = "linux")]
@@ -243,12 +243,12 @@ mod tests {
 
     #[tokio::test]
     async fn failure_starts_next_attempt_and_last_error_wins() {
-        let world = Runtime::with_thread("dial").unwrap();
+        let runtime = Runtime::with_thread("dial").unwrap();
         // Its timers never fire, so the attempt delay never elapses.
-        world.stop();
+        runtime.stop();
         let attempts = [Err("first"), Err("last")].map(ready);
-        assert_eq!(first_success::<(), _, _>(&world, attempts).await, Some(Err("last")));
-        assert_eq!(first_success(&world, [Err("first"), Ok(7)].map(ready)).await, Some(Ok(7)));
-        assert_eq!(first_success(&world, Vec::<Ready<Result<(), ()>>>::new()).await, None);
+        assert_eq!(first_success::<(), _, _>(&runtime, attempts).await, Some(Err("last")));
+        assert_eq!(first_success(&runtime, [Err("first"), Ok(7)].map(ready)).await, Some(Ok(7)));
+        assert_eq!(first_success(&runtime, Vec::<Ready<Result<(), ()>>>::new()).await, None);
     }
 }

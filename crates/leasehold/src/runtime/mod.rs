@@ -292,7 +292,7 @@ impl Runtime {
         thread::Builder::new().name(name.into()).spawn(work).map(|_| ())
     }
 
-    /// Blocks the calling thread. Only for threads from [`Runtime::driver_thread_id`], never in async code.
+    /// Blocks the calling thread. Only for threads from [`Runtime::thread`], never in async code.
     pub fn pause(duration: Duration) {
         thread::sleep(duration);
     }

@@ -129,7 +129,7 @@ pub(crate) struct CredentialSource(Option<Arc<ProviderCalls>>);
 
 struct ProviderCalls {
     provider: Provider,
-    world: Runtime,
+    runtime: Runtime,
     state: Mutex<ProviderState>,
 }
 
@@ -150,9 +150,9 @@ impl CredentialSource {
     ///
     /// # Errors
     /// Unavailable, if it fails or takes too long.
-    pub(crate) async fn start(provider: Provider, world: &Runtime) -> Result<Self, Error> {
+    pub(crate) async fn start(provider: Provider, runtime: &Runtime) -> Result<Self, Error> {
         let calls =
-            Arc::new(ProviderCalls { provider, world: world.clone(), state: Mutex::default() });
+            Arc::new(ProviderCalls { provider, runtime: runtime.clone(), state: Mutex::default() });
         if calls.refresh(FIRST_CALL_TIMEOUT).await.is_some() {
             return Ok(CredentialSource(Some(calls)));
         }
@@ -178,7 +178,7 @@ impl CredentialSource {
     /// Records the result of a login. During the grace period, a rejection becomes an outage.
     pub(crate) fn on_login<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
         let Some(calls) = &self.0 else { return login };
-        let (now, mut state) = (calls.world.now(), calls.state.locked());
+        let (now, mut state) = (calls.runtime.now(), calls.state.locked());
         match login {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
                 let in_grace = now.since(*state.rejected_since.get_or_insert(now)) < GRACE_PERIOD;
@@ -208,7 +208,7 @@ impl ProviderCalls {
     async fn refresh(self: &Arc<Self>, timeout: Duration) -> Option<Credentials> {
         if let Some(mut call) = self.start_call() {
             // The caller's runtime may have no timers.
-            self.world
+            self.runtime
                 .spawn_with_output(async move { Runtime::timeout(timeout, call.changed()).await })
                 .await;
         }
@@ -218,7 +218,7 @@ impl ProviderCalls {
     /// Returns the running call, or starts one. `None` if the last result is fresh.
     fn start_call(self: &Arc<Self>) -> Option<watch::Receiver<()>> {
         let mut state = self.state.locked();
-        if state.returned_at.is_some_and(|at| self.world.now().since(at) < CACHE_TTL) {
+        if state.returned_at.is_some_and(|at| self.runtime.now().since(at) < CACHE_TTL) {
             return None;
         }
         if state.call.as_ref().is_none_or(|call| call.has_changed().is_err()) {
@@ -237,7 +237,7 @@ impl ProviderCalls {
     fn call_provider(&self) {
         let result = (self.provider)();
         let mut state = self.state.locked();
-        state.returned_at = Some(self.world.now());
+        state.returned_at = Some(self.runtime.now());
         match result {
             Ok(credentials) => (state.last, state.failure) = (Some(credentials), None),
             Err(error) => state.failure = Some(provider_error(io::Error::other(error))),
@@ -290,9 +290,9 @@ mod tests {
         let receiver = Mutex::new(receiver);
         let provider: Provider =
             Arc::new(move || Ok(Credentials::password(receiver.lock().unwrap().recv()??)));
-        let world = Runtime::with_thread("credentials").unwrap();
+        let runtime = Runtime::with_thread("credentials").unwrap();
         sender.send(Ok("one")).unwrap();
-        let source = CredentialSource::start(provider, &world).await.unwrap();
+        let source = CredentialSource::start(provider, &runtime).await.unwrap();
         let rejection = || source.on_login::<()>(Err(Error::permission("refused"))).unwrap_err();
         assert_eq!(rejection().kind(), ErrorKind::Permission);
         source.mark_connected();

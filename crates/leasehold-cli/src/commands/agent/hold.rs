@@ -28,7 +28,7 @@ pub struct AgentHold {
     client_deadline: Instant,
     /// When the client was last sent the time left on this hold.
     last_check: Instant,
-    is_reported: bool,
+    is_loss_reported: bool,
 }
 
 /// The result of a client's release.
@@ -91,7 +91,7 @@ impl AgentHold {
                 .map_or(Instant::FAR, |ms| granted_at + Duration::from_millis(ms)),
             client_deadline: granted_at,
             last_check: granted_at,
-            is_reported: false,
+            is_loss_reported: false,
             request,
         }
     }
@@ -131,7 +131,7 @@ impl AgentHold {
 
     /// Returns how long the lock is guaranteed, counted from when the agent read the request. The
     /// client counts from when it sent it, which is earlier, so its deadline is never too late.
-    pub fn report_lease(&mut self, read_at: Instant) -> Duration {
+    pub fn report_lease(&mut self, request_read_at: Instant) -> Duration {
         // Read the clock before the guards do, so that the sum never exceeds their deadline.
         self.last_check = now();
         let remaining = self.guards().iter().map(Guard::remaining).min().unwrap_or_default();
@@ -140,7 +140,7 @@ impl AgentHold {
             return time_left;
         }
         self.client_deadline = self.last_check + time_left;
-        self.client_deadline.since(read_at)
+        self.client_deadline.since(request_read_at)
     }
 
     /// Returns why the lock was lost, after [`AgentHold::report_lease`] has returned zero.
@@ -151,8 +151,8 @@ impl AgentHold {
     }
 
     /// Records that the client is notified of the loss. Returns false if it already was.
-    pub fn mark_reported(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_reported, true)
+    pub fn mark_loss_reported(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_loss_reported, true)
     }
 
     /// Returns why the agent must abandon the hold now, if it must. `last_running` is when the
@@ -210,13 +210,13 @@ impl AgentHold {
         self,
         locks: &DetachedLocks,
         ttl: Duration,
-        fingerprint: &str,
+        store_fingerprint: &str,
     ) -> Result<Ticket, Error> {
         HoldPolicy::with_ttl(ttl).check()?;
         let AgentHold { guards: set, request, min_hold_end, .. } = self;
         let guards = set.guards().to_vec();
         drop(set);
-        let ticket = Ticket::new(&guards, &request, min_hold_end.since(now()), fingerprint)?;
+        let ticket = Ticket::new(&guards, &request, min_hold_end.since(now()), store_fingerprint)?;
         let detach = async |(guard, hold): (Guard, &DetachedHold)| {
             guard.detach().await?;
             hold.renew(ttl).await?.ok_or_else(|| Error::lost(LossReason::Store.to_string()))

@@ -1,6 +1,6 @@
 //! `leasehold serve`: shows the holders and waiters of a store on a dashboard, and to Prometheus.
 
-mod access;
+mod auth;
 mod bars;
 mod deadlocks;
 mod history;
@@ -24,7 +24,7 @@ use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::print_message;
 use crate::store::Store;
 use crate::store::client::block_on;
-use access::Access;
+use auth::AuthPolicy;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -47,7 +47,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves until a termination signal arrives.
 pub fn serve(args: Serve) -> Result<Code, Fault> {
-    let access = Access::new(&args)?;
+    let access = AuthPolicy::new(&args)?;
     check_address(&args.listen)?;
     let store = Store::choose(&args.store.to_options())?;
     block_on(run(args, access, store))
@@ -66,7 +66,7 @@ fn check_address(listen: &str) -> Result<(), Fault> {
     )))
 }
 
-async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
+async fn run(args: Serve, access: AuthPolicy, store: Store) -> Result<Code, Fault> {
     let signal = shutdown_signal().map_err(os_fault)?;
     let invalid = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
     let listener = TcpListener::bind(&args.listen).await.map_err(invalid)?;
@@ -80,9 +80,9 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     let server = ServerState {
         watcher: Arc::clone(&watcher),
         max_locks: args.max,
-        access,
+        auth: access,
         store,
-        findings: Mutex::default(),
+        cached_findings: Mutex::default(),
     };
     let (notify, notified) = tokio::sync::oneshot::channel();
     let graceful = async move { notified.await.unwrap_or_default() };

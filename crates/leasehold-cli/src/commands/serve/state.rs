@@ -1,6 +1,6 @@
 //! The state of the server.
 
-use super::access::Access;
+use super::auth::AuthPolicy;
 use super::watcher::Watcher;
 use crate::store::Store;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ pub struct ServerState {
     /// The maximum number of locks with per-lock metrics.
     pub max_locks: usize,
     /// Decides which requests are allowed.
-    pub access: Access,
+    pub auth: AuthPolicy,
     /// The store.
     pub store: Store,
     /// The cached findings of `leasehold doctor` as JSON, and when it ran.
-    pub findings: Mutex<Option<(Instant, String)>>,
+    pub cached_findings: Mutex<Option<(Instant, String)>>,
 }

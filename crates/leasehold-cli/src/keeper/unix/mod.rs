@@ -71,7 +71,7 @@ struct Keeper {
     niceness: i32,
     has_exited: bool,
     /// True if the command finished its job, so that `--min-hold` applies.
-    is_done: bool,
+    has_completed_job: bool,
     is_stopped: bool,
     was_killed: bool,
     unkillable: usize,
@@ -108,7 +108,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         // On a busy machine, a keeper with normal priority could be late for the kill.
         niceness: os::raise_priority(None),
         has_exited: false,
-        is_done: false,
+        has_completed_job: false,
         is_stopped: false,
         was_killed: false,
         unkillable: 0,
@@ -193,7 +193,7 @@ impl Keeper {
             let action = self.rules.tick(now());
             // Set the mark before any process is signalled, since it may react with an inner run.
             if self.rules.is_lease_over() && !self.is_marked_lost {
-                tree::mark_as_lost();
+                tree::signal_loss_to_nested();
                 self.is_marked_lost = true;
             }
             self.perform(action);
@@ -206,7 +206,7 @@ impl Keeper {
         // `leasehold` may have been killed while the last processes exited.
         self.receive();
         if self.rules.may_release(now(), tree_is_empty) {
-            abandoned::release(&self.holds, self.is_done, self.rules.deadline());
+            abandoned::release(&self.holds, self.has_completed_job, self.rules.deadline());
         }
     }
 
@@ -363,9 +363,9 @@ impl Keeper {
         if let Some(code) = status.exit_status() {
             // A command that exits after `leasehold` died was signalled, so it is not done.
             let failure_is_done = self.holds.iter().any(|hold| hold.failure_is_done);
-            self.is_done = !self.rules.is_lease_over()
+            self.has_completed_job = !self.rules.is_lease_over()
                 && !self.rules.is_timed_out()
-                && CommandOutcome::Exited(code).is_done(failure_is_done);
+                && CommandOutcome::Exited(code).has_completed_job(failure_is_done);
             self.mark_exited();
             self.send(KeeperEvent::Exited(code));
         } else if let Some(signal) = status.terminating_signal() {
@@ -380,7 +380,7 @@ impl Keeper {
         {
             let _ = kill_process_group(self.child, Signal::CONT);
         } else if status.stopped()
-            && self.rules.is_watching()
+            && self.rules.is_unsignalled()
             && self.terminal.has_job_control()
             && self.terminal.role != TerminalRole::Shared
         {

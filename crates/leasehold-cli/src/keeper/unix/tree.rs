@@ -133,7 +133,7 @@ pub fn descendants(root: Pid) -> HashSet<Pid> {
 const LOST_PROCESS_NAME: &str = "leasehold-lost";
 
 /// Renames this keeper, so that inner runs see that its lease is lost.
-pub fn mark_as_lost() {
+pub fn signal_loss_to_nested() {
     // Without the mark, an inner run could join for the rest of the grace period.
     os::set_process_name(LOST_PROCESS_NAME);
 }

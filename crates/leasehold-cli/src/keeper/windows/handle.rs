@@ -78,7 +78,7 @@ impl KeeperHandle {
 
     /// Kills all processes of a dead keeper. Returns how many cannot be killed: in a job, none.
     pub async fn clean_up(self) -> usize {
-        self.markers.mark_as_lost();
+        self.markers.signal_loss_to_nested();
         while !self.markers.job.is_empty() {
             self.markers.job.terminate();
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -175,7 +175,7 @@ impl Keeper {
         };
         // Remaining processes may continue, because of `--leave-tree` or `--on-lost warn`.
         let _ = self.job.kill_on_close(false);
-        self.markers.mark_as_lost();
+        self.markers.signal_loss_to_nested();
         self.send(KeeperEvent::TreeExited(self.rules.was_lost()));
         // `leasehold` may have been killed while the last processes exited.
         self.receive(Duration::ZERO);
@@ -214,7 +214,7 @@ impl Keeper {
     fn perform(&mut self, action: Option<TreeAction>) {
         // Set the mark before any process is signalled, since it may react with an inner run.
         if self.rules.is_lease_over() {
-            self.markers.mark_as_lost();
+            self.markers.signal_loss_to_nested();
         }
         match action {
             Some(TreeAction::Terminate | TreeAction::TimeOut) => {
@@ -238,7 +238,7 @@ impl Keeper {
         let failure_is_done = self.setup.holds.iter().any(|hold| hold.failure_is_done);
         self.is_done = !self.rules.is_lease_over()
             && !self.rules.is_timed_out()
-            && CommandOutcome::Exited(code).is_done(failure_is_done);
+            && CommandOutcome::Exited(code).has_completed_job(failure_is_done);
         self.mark_exited();
         self.send(KeeperEvent::Exited(code));
     }

@@ -25,7 +25,7 @@ impl KeeperMarkers {
     }
 
     /// Signals to inner runs that this keeper's lease is lost.
-    pub fn mark_as_lost(&self) {
+    pub fn signal_loss_to_nested(&self) {
         self.claims.iter().for_each(NamedMarker::revoke);
     }
 }

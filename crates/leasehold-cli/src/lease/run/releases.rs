@@ -94,7 +94,7 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
         Some(CommandOutcome::Killed(signal)) => signal != SIGPIPE,
         // A shell exits with 128 plus the signal that killed its command.
         Some(end @ CommandOutcome::Exited(code)) => {
-            !end.is_done(true) && ![128 + SIGPIPE, 128 + INTERRUPT].contains(&code)
+            !end.has_completed_job(true) && ![128 + SIGPIPE, 128 + INTERRUPT].contains(&code)
         }
         _ => false,
     };

@@ -202,7 +202,10 @@ impl RunningCommand<'_> {
         let failure_is_done = !self.plan.reopen_on_failure && !self.report.was_signalled;
         let is_done = !lost
             && !self.report.timed_out
-            && self.report.command.is_some_and(|outcome| outcome.is_done(failure_is_done));
+            && self
+                .report
+                .command
+                .is_some_and(|outcome| outcome.has_completed_job(failure_is_done));
         self.report.skips_cooldown &= !is_done;
         if lost && self.report.command.is_none() && !self.state.is_terminating {
             print_message(format_args!(

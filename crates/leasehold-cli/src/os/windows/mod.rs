@@ -85,9 +85,9 @@ mod tests {
 
     #[test]
     fn clock_matches_library_clock() {
-        let world = Runtime::with_thread("clock").unwrap();
-        let (before, ours, after) = (world.now(), super::now(), world.now());
+        let runtime = Runtime::with_thread("clock").unwrap();
+        let (before, ours, after) = (runtime.now(), super::now(), runtime.now());
         assert!(before <= ours && ours <= after);
-        world.stop();
+        runtime.stop();
     }
 }

@@ -70,11 +70,11 @@ pub(crate) async fn connect_as(
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
     link.session().await.map_err(tag_error)?;
-    let world = context.world.clone();
+    let runtime = context.world.clone();
     let (leases, lease_cache) = (LeaseTracker::default(), Mutex::default());
     let (client, timers, in_flight) =
-        (context.client, TimerBudget::new(world.now()), AtomicUsize::new(0));
-    let store = Etcd { link, prefix, client, world, leases, timers, lease_cache, in_flight };
+        (context.client, TimerBudget::new(runtime.now()), AtomicUsize::new(0));
+    let store = Etcd { link, prefix, client, runtime, leases, timers, lease_cache, in_flight };
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -104,7 +104,7 @@ struct Etcd {
     link: Link<Session>,
     prefix: String,
     client: u64,
-    world: Runtime,
+    runtime: Runtime,
     leases: LeaseTracker,
     timers: TimerBudget,
     /// Keyed by a record's retention time in seconds, which is a power of two.
@@ -166,7 +166,7 @@ impl Etcd {
         };
         let keep_secs =
             ((duration + RETENTION_MARGIN).as_secs_f64().ceil() as u64).next_power_of_two();
-        let (mut lease_cache, now) = (self.lease_cache.lock().await, self.world.now());
+        let (mut lease_cache, now) = (self.lease_cache.lock().await, self.runtime.now());
         if let Some(cached) = lease_cache
             .get(&keep_secs)
             .filter(|cached| now + Duration::from_secs(keep_secs) <= cached.valid_until)
@@ -273,7 +273,7 @@ impl Etcd {
         revision: i64,
         age: Duration,
     ) -> Result<Stored, Error> {
-        let (key, now) = (self.record_key(name.as_str()), leases::now(&self.world));
+        let (key, now) = (self.record_key(name.as_str()), leases::now(&self.runtime));
         let Some(record) = kvs.iter().find(|kv| kv.key == key.as_bytes()) else {
             self.leases.forget(name);
             return Ok(Stored::absent());
@@ -335,7 +335,7 @@ impl RecordStore for Etcd {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
-        let (key, sent_at) = (self.record_key(name.as_str()), leases::now(&self.world));
+        let (key, sent_at) = (self.record_key(name.as_str()), leases::now(&self.runtime));
         let absent = Compare {
             target: 1,
             key: key.clone().into(),
@@ -374,7 +374,7 @@ impl RecordStore for Etcd {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (key, sent_at) = (self.record_key(name.as_str()), leases::now(&self.world));
+        let (key, sent_at) = (self.record_key(name.as_str()), leases::now(&self.runtime));
         let all_keys = prefix_range(&key);
         let exists = Compare {
             result: 1,

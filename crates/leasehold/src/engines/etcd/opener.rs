@@ -33,7 +33,7 @@ pub(super) struct EtcdOpener {
     add_tls: AddTls,
     inbox: String,
     claims: Claims,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 /// The key that each connection watches, and the claims that get its notifications.
@@ -48,7 +48,7 @@ impl EtcdOpener {
         url: &StoreUrl,
         credentials: CredentialSource,
         WatchedInbox { key: inbox, claims }: WatchedInbox,
-        world: &Runtime,
+        runtime: &Runtime,
     ) -> Result<EtcdOpener, Error> {
         let servers = Servers::from_url(url, 2379, credentials)
             .filter(|servers| servers.path.is_empty())
@@ -60,7 +60,8 @@ impl EtcdOpener {
         } else {
             ("http", Box::new(|endpoint, _| Ok(endpoint)))
         };
-        let opener = EtcdOpener { servers, scheme, add_tls, inbox, claims, world: world.clone() };
+        let opener =
+            EtcdOpener { servers, scheme, add_tls, inbox, claims, runtime: runtime.clone() };
         for host in &opener.servers.hosts {
             opener.endpoint(host, host)?;
         }
@@ -83,7 +84,7 @@ impl EtcdOpener {
             dial::resolve(name, port).await.map_err(|error| dial::connect_error(host, error))?;
         let attempts = addresses.into_iter().map(|address| self.open_at(host, address));
         let no_address = || Err(Error::unavailable(format!("the host {name} has no address")));
-        dial::first_success(&self.world, attempts).await.unwrap_or_else(no_address)
+        dial::first_success(&self.runtime, attempts).await.unwrap_or_else(no_address)
     }
 
     async fn open_at(&self, host: &str, address: SocketAddr) -> Result<(Session, IoTask), Error> {
@@ -168,7 +169,7 @@ impl Opener for EtcdOpener {
             return self.open_simulated(pool).await;
         }
         let open = |index: usize| self.open_server(&self.servers.hosts[index]);
-        self.servers.login.source.on_login(self.servers.open_first(&self.world, open).await)
+        self.servers.login.source.on_login(self.servers.open_first(&self.runtime, open).await)
     }
 
     fn endpoint(&self) -> String {

@@ -58,7 +58,7 @@ impl Etcd {
         let ends = record.leases().map(|(lease, _, end)| (lease, *end));
         let ends: Vec<_> = ends.filter(|(lease, _)| unstamped.contains(lease)).collect();
         let last_end = ends.iter().map(|(_, end)| *end).max();
-        let Some(last_end) = last_end.filter(|_| self.timers.try_spend(self.world.now())) else {
+        let Some(last_end) = last_end.filter(|_| self.timers.try_spend(self.runtime.now())) else {
             return Ok(None);
         };
         // Safe: the times in `text` count from before this request, and the timer starts after it.
@@ -91,12 +91,12 @@ impl Etcd {
         // while the holder is dead, so it need not be queried.
         let is_shared = !stored.text.starts_with("1 1\n");
         let should_query =
-            is_shared && !self.leases.has_seen(name) && self.timers.try_spend(self.world.now());
+            is_shared && !self.leases.has_seen(name) && self.timers.try_spend(self.runtime.now());
         let record_end =
             async { if should_query { self.lease_expiry(record_lease).await? } else { None } };
         let (timers, record_end) = join(join_all(timers), record_end).await;
         let timers: Vec<(i64, Instant)> = timers.into_iter().flatten().collect();
-        let stored = Stored { now: leases::now(&self.world), ..stored };
+        let stored = Stored { now: leases::now(&self.runtime), ..stored };
         self.leases.measure(name, stored, |lease, end, stamp| {
             let by_timer = timers.iter().find_map(|(timer, expiry)| match *stamp {
                 Some(Stamp::Timer { id, early }) if id == *timer => Some(expiry.before(early)),
@@ -114,7 +114,7 @@ impl Etcd {
         }
         // A lagging leader may not know a new etcd lease, but a read of its key is never stale.
         let key = RangeRequest { key: self.timer_key(id).into(), range_end: Vec::new() };
-        self.read_range(key).await.ok()?.0.is_empty().then(|| leases::now(&self.world))
+        self.read_range(key).await.ok()?.0.is_empty().then(|| leases::now(&self.runtime))
     }
 
     /// Returns the latest time at which an etcd lease expires; `Some(None)` if it does not exist.
@@ -124,6 +124,6 @@ impl Etcd {
         // The server rounds the remaining time down to whole seconds.
         let remaining =
             u64::try_from(state.ttl).ok().map(|remaining| Duration::from_secs(remaining + 1));
-        Some(remaining.map(|remaining| leases::now(&self.world) + remaining))
+        Some(remaining.map(|remaining| leases::now(&self.runtime) + remaining))
     }
 }

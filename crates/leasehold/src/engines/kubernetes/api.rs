@@ -31,8 +31,8 @@ pub(super) enum ApiResponse {
 
 impl Api {
     /// Does not connect yet. Fails with `Config` for invalid settings.
-    pub(super) fn new(cluster: Cluster, world: &Runtime) -> Result<Api, Error> {
-        let http = Http::new(cluster.route.clone(), world)?;
+    pub(super) fn new(cluster: Cluster, runtime: &Runtime) -> Result<Api, Error> {
+        let http = Http::new(cluster.route.clone(), runtime)?;
         Ok(Api { http, cluster, certificate: Mutex::default() })
     }
 
@@ -89,7 +89,7 @@ impl Api {
         body: Option<&Value>,
     ) -> Result<Response, Error> {
         let RequestAuth { authorization, certificate } =
-            self.cluster.credentials.current(self.http.world()).await?;
+            self.cluster.credentials.current(self.http.runtime()).await?;
         if let Some((certificate, key)) = certificate {
             self.use_certificate(certificate, &key)?;
         }

@@ -55,12 +55,12 @@ impl UserCredentials {
     /// # Errors
     /// `Unavailable` if the file or the plugin currently provides none. `Config` or `Permission`
     /// for a plugin that has never worked and needs the user to act.
-    pub(super) async fn current(&self, world: &Runtime) -> Result<RequestAuth, Error> {
+    pub(super) async fn current(&self, runtime: &Runtime) -> Result<RequestAuth, Error> {
         let authorization = match self {
             UserCredentials::None => None,
             UserCredentials::Fixed(secret) => Some(secret.clone()),
             UserCredentials::File(path) => Some(read_token(path, ErrorKind::Unavailable)?),
-            UserCredentials::Exec(plugin) => return plugin.current(world).await,
+            UserCredentials::Exec(plugin) => return plugin.current(runtime).await,
         };
         Ok(RequestAuth { authorization, certificate: None })
     }
@@ -130,11 +130,11 @@ impl ExecPlugin {
         ExecPlugin { command, arguments, env, install_hint: None, state: Mutex::default() }
     }
 
-    async fn current(&self, world: &Runtime) -> Result<RequestAuth, Error> {
+    async fn current(&self, runtime: &Runtime) -> Result<RequestAuth, Error> {
         let mut state = self.state.lock().await;
         let valid_for = |last: &Option<ExecCredential>, margin: u64| {
             let is_fresh = |entry: &&ExecCredential| {
-                entry.expires_at.is_none_or(|end| world.wall_micros() + margin < end)
+                entry.expires_at.is_none_or(|end| runtime.wall_micros() + margin < end)
             };
             last.as_ref().filter(is_fresh).map(|cached| cached.auth.clone())
         };
@@ -142,7 +142,7 @@ impl ExecPlugin {
             return Ok(auth);
         }
         let is_valid = valid_for(&state.last, 0).is_some();
-        match self.run(&mut state, is_valid, world).await {
+        match self.run(&mut state, is_valid, runtime).await {
             Ok(credential) => {
                 state.has_worked = true;
                 Ok(state.last.insert(credential).auth.clone())
@@ -156,9 +156,9 @@ impl ExecPlugin {
         &self,
         state: &mut PluginState,
         has_token: bool,
-        world: &Runtime,
+        runtime: &Runtime,
     ) -> Result<ExecCredential, Error> {
-        let now = world.now();
+        let now = runtime.now();
         let running =
             state.running.take().filter(|(started, _)| now.since(*started) < MAX_RUN_TIME);
         let running = match running {
@@ -167,7 +167,7 @@ impl ExecPlugin {
         };
         let (started, output) = state.running.insert(running);
         let deadline = if has_token { *started + REFRESH_TIMEOUT } else { now + LOGIN_TIMEOUT };
-        let Some(output) = world.timeout_at(deadline, output).await else {
+        let Some(output) = runtime.timeout_at(deadline, output).await else {
             return Err(self.plugin_error(ErrorKind::Unavailable, "it is still running"));
         };
         state.running = None;
@@ -262,8 +262,8 @@ mod tests {
     use std::fs;
 
     impl ExecPlugin {
-        async fn token(&self, world: &Runtime) -> Result<String, Error> {
-            Ok(self.current(world).await?.authorization.unwrap().0.replace("Bearer ", ""))
+        async fn token(&self, runtime: &Runtime) -> Result<String, Error> {
+            Ok(self.current(runtime).await?.authorization.unwrap().0.replace("Bearer ", ""))
         }
     }
 
@@ -274,7 +274,7 @@ mod tests {
 
     #[tokio::test]
     async fn plugin_token_is_cached_until_it_expires() {
-        let (world, folder) =
+        let (runtime, folder) =
             (Runtime::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
         let runs = folder.path().join("runs");
         let script = |end: &str| {
@@ -285,15 +285,15 @@ mod tests {
         };
         for (end, expected) in [("2999-01-01T00:00:00Z", 1), ("1999-01-01T00:00:00Z", 3)] {
             let plugin = plugin(&script(end));
-            assert_eq!(plugin.token(&world).await.unwrap(), "t7");
-            assert_eq!(plugin.token(&world).await.unwrap(), "t7");
+            assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
+            assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
             assert_eq!(fs::read_to_string(&runs).unwrap().lines().count(), expected, "{end}");
         }
     }
 
     #[tokio::test]
     async fn slow_plugin_run_serves_a_later_request() {
-        let (world, folder) =
+        let (runtime, folder) =
             (Runtime::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
         let (runs, gate) = (folder.path().join("runs"), folder.path().join("go"));
         let plugin = plugin(&format!(
@@ -303,34 +303,36 @@ mod tests {
         ));
         for _ in 0..2 {
             assert!(
-                Runtime::timeout(Duration::from_millis(200), plugin.token(&world)).await.is_none()
+                Runtime::timeout(Duration::from_millis(200), plugin.token(&runtime))
+                    .await
+                    .is_none()
             );
         }
         fs::write(&gate, "").unwrap();
-        assert_eq!(plugin.token(&world).await.unwrap(), "t7");
+        assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
         assert_eq!(fs::read_to_string(&runs).unwrap().lines().count(), 1);
     }
 
     #[tokio::test]
     async fn valid_token_is_still_used_while_plugin_fails() {
-        let (world, plugin) = (Runtime::with_thread("login").unwrap(), plugin("exit 127"));
+        let (runtime, plugin) = (Runtime::with_thread("login").unwrap(), plugin("exit 127"));
         let auth = RequestAuth { authorization: Some(Secret::bearer("old")), certificate: None };
-        assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Config);
+        assert_eq!(plugin.token(&runtime).await.unwrap_err().kind(), ErrorKind::Config);
         let expire_at = async |end| {
             let last = Some(ExecCredential { auth: auth.clone(), expires_at: Some(end) });
             *plugin.state.lock().await = PluginState { last, has_worked: true, running: None };
         };
 
-        expire_at(world.wall_micros() + REFRESH_MARGIN_MICROS - 1).await;
-        assert_eq!(plugin.token(&world).await.unwrap(), "old");
+        expire_at(runtime.wall_micros() + REFRESH_MARGIN_MICROS - 1).await;
+        assert_eq!(plugin.token(&runtime).await.unwrap(), "old");
         expire_at(0).await;
-        assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Unavailable);
+        assert_eq!(plugin.token(&runtime).await.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 
     #[tokio::test]
     async fn plugin_error_names_command_and_stderr() {
-        let world = Runtime::with_thread("login").unwrap();
-        let error = plugin("echo log in first >&2; exit 1").token(&world).await.unwrap_err();
+        let runtime = Runtime::with_thread("login").unwrap();
+        let error = plugin("echo log in first >&2; exit 1").token(&runtime).await.unwrap_err();
         assert!(error.to_string().contains("sh, ") && error.to_string().ends_with("log in first"));
     }
 }

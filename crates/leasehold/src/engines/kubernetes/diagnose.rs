@@ -19,10 +19,10 @@ const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects this user.
-pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
     let cluster = Cluster::find(&cluster::parse_url(url).map_err(tag_error)?).map_err(tag_error)?;
-    let api = Api::new(cluster, world).map_err(tag_error)?;
+    let api = Api::new(cluster, runtime).map_err(tag_error)?;
     let mut findings = Vec::new();
     let denied = match dry_run_create(&api).await.map_err(tag_error) {
         // The access reviews below show which permissions are missing.

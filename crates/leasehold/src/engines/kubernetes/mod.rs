@@ -55,7 +55,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let shared = Arc::new(Namespace {
         api: Api::new(cluster, &context.world).map_err(tag_error)?,
         lease_names: address.lease_names,
-        world: context.world.clone(),
+        runtime: context.world.clone(),
         leases: LeaseTracker::default(),
         clock: StoreClock::default(),
         has_timestamps: OnceLock::new(),
@@ -123,7 +123,7 @@ struct Kubernetes {
 struct Namespace {
     api: Api,
     lease_names: Option<LeaseNames>,
-    world: Runtime,
+    runtime: Runtime,
     leases: LeaseTracker,
     clock: StoreClock,
     /// The cached result of [`timestamps_updates`].
@@ -160,7 +160,7 @@ impl Namespace {
     /// would probably make a hold or a queue entry expire sooner.
     fn to_stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
         let (version, now, times) =
-            (lease.write_number, leases::now(&self.world), self.store_times(&lease));
+            (lease.write_number, leases::now(&self.runtime), self.store_times(&lease));
         let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
         let result = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
@@ -338,7 +338,7 @@ impl RecordStore for Kubernetes {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
-        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.world));
+        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.runtime));
         let is_new = !text.is_empty() && !shared.cache.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
             shared.leases.on_write(name, text, write, sent_at);
@@ -348,7 +348,7 @@ impl RecordStore for Kubernetes {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.world));
+        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.runtime));
         let is_current =
             shared.cache.locked().get(name).is_some_and(|last| last.write_number == change.version);
         let text = shared.leases.add_stamps(name, change.text);
@@ -370,7 +370,7 @@ impl RecordStore for Kubernetes {
         Ok(Box::pin(async move {
             // This sends no request: it keeps the watch open and reads its last event.
             while shared.last_seen(&name) == initial {
-                shared.world.sleep(Duration::from_millis(50)).await;
+                shared.runtime.sleep(Duration::from_millis(50)).await;
             }
         }))
     }

@@ -41,7 +41,7 @@ impl Namespace {
     }
 
     fn keep_watching(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
-        let now = self.world.now();
+        let now = self.runtime.now();
         let mut watches = self.watches.by_name.locked();
         match watches.entry(name.clone()) {
             Entry::Occupied(mut watch) => {
@@ -50,7 +50,7 @@ impl Namespace {
             }
             Entry::Vacant(slot) => {
                 slot.insert(LeaseWatch { polled_at: now, last: None });
-                self.world.spawn(Arc::clone(self).run_watch(name.clone()));
+                self.runtime.spawn(Arc::clone(self).run_watch(name.clone()));
                 None
             }
         }
@@ -60,7 +60,7 @@ impl Namespace {
         while self.is_awaited(&name) {
             // Errors are left to the waiter's own requests.
             let loaded =
-                self.world.timeout_at(self.world.now() + IDLE_TIMEOUT, self.load(&name)).await;
+                self.runtime.timeout_at(self.runtime.now() + IDLE_TIMEOUT, self.load(&name)).await;
             if let Some(Ok(stored)) = loaded {
                 self.publish(&name, stored);
             }
@@ -70,19 +70,19 @@ impl Namespace {
             let path = self.api.leases_path(&path);
             let opening = self.api.request(Method::GET, &path, None);
             if let Some(Ok(events)) =
-                self.world.timeout_at(self.world.now() + IDLE_TIMEOUT, opening).await
+                self.runtime.timeout_at(self.runtime.now() + IDLE_TIMEOUT, opening).await
                 && events.status().is_success()
             {
                 self.read_events(&name, events).await;
             }
-            self.world.sleep(RETRY_INTERVAL).await;
+            self.runtime.sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Returns false, and removes the watch, once no waiter polls the lease any more.
     fn is_awaited(&self, name: &ResourceName) -> bool {
         let mut watches = self.watches.by_name.locked();
-        let now = self.world.now();
+        let now = self.runtime.now();
         let is_awaited =
             watches.get(name).is_some_and(|watch| now.since(watch.polled_at) < IDLE_TIMEOUT);
         if !is_awaited {
@@ -126,7 +126,8 @@ impl Namespace {
     async fn read_events(&self, name: &ResourceName, mut events: Response) {
         let mut buffer = Vec::new();
         while self.is_awaited(name) {
-            match self.world.timeout_at(self.world.now() + RETRY_INTERVAL, events.chunk()).await {
+            match self.runtime.timeout_at(self.runtime.now() + RETRY_INTERVAL, events.chunk()).await
+            {
                 // This client's own write was not reported, so the connection may be dead.
                 None if self.is_behind(name) => return,
                 None => continue,

@@ -204,7 +204,7 @@ impl BucketOpener<'_> {
         source: &SharedProvider<T>,
     ) -> SharedProvider<T> {
         let Transport { http, renewal, .. } = &self.transport;
-        RenewingProvider::on_runtime(Arc::clone(source), renewal.clone(), http.world())
+        RenewingProvider::on_runtime(Arc::clone(source), renewal.clone(), http.runtime())
     }
 }
 

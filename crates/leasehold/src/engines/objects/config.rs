@@ -80,7 +80,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
 impl Bucket {
     /// Does not connect yet. Fails with `Config` for an invalid URL or host settings, and with
     /// `Permission` without credentials.
-    pub(super) fn new(url: &str, world: &Runtime) -> Result<Bucket, Error> {
+    pub(super) fn new(url: &str, runtime: &Runtime) -> Result<Bucket, Error> {
         let (address, parsed) = parse_url(url)?;
         let folder = Path::parse(&address.folder).map_err(|error| {
             Error::config("the prefix in the URL is not valid in an object name").caused_by(error)
@@ -88,7 +88,8 @@ impl Bucket {
         let is_encrypted = address.endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
         let trust = http::tls_config(parsed.get("ca"), parsed.verify, is_encrypted)?;
         let endpoint = address.endpoint.as_deref();
-        let http = Arc::new(Http::new(HttpRoute::new(trust, endpoint.unwrap_or_default()), world)?);
+        let http =
+            Arc::new(Http::new(HttpRoute::new(trust, endpoint.unwrap_or_default()), runtime)?);
         let opener =
             BucketOpener { url: &parsed, endpoint, transport: Transport::new(Arc::clone(&http)) };
         let (store, warnings) = match address.cloud {

@@ -47,7 +47,7 @@ impl RenewalFailure {
 pub(super) struct RenewingProvider<T>(Arc<Renewer<T>>);
 
 struct Renewer<T> {
-    world: Runtime,
+    runtime: Runtime,
     /// True if the thread of `runtime` serves only these renewals.
     owns_runtime: bool,
     failure: RenewalFailure,
@@ -68,9 +68,9 @@ impl<T: Send + Sync + 'static> RenewingProvider<T> {
     pub(super) fn on_runtime(
         source: SharedProvider<T>,
         failure: RenewalFailure,
-        world: &Runtime,
+        runtime: &Runtime,
     ) -> SharedProvider<T> {
-        RenewingProvider::start(vec![source], failure, world.clone(), false)
+        RenewingProvider::start(vec![source], failure, runtime.clone(), false)
     }
 
     /// For sources that block while they run a program. Fails if no thread can be started.
@@ -78,27 +78,27 @@ impl<T: Send + Sync + 'static> RenewingProvider<T> {
         sources: Vec<SharedProvider<T>>,
         failure: RenewalFailure,
     ) -> Result<SharedProvider<T>, Error> {
-        let world = Runtime::with_thread("leasehold-login")
+        let runtime = Runtime::with_thread("leasehold-login")
             .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
-        Ok(RenewingProvider::start(sources, failure, world, true))
+        Ok(RenewingProvider::start(sources, failure, runtime, true))
     }
 
     fn start(
         sources: Vec<SharedProvider<T>>,
         failure: RenewalFailure,
-        world: Runtime,
+        runtime: Runtime,
         owns_runtime: bool,
     ) -> SharedProvider<T> {
         let state =
             Mutex::new(RenewalState { sources, last: None, running: None, failed_at: None });
-        Arc::new(RenewingProvider(Arc::new(Renewer { world, owns_runtime, failure, state })))
+        Arc::new(RenewingProvider(Arc::new(Renewer { runtime, owns_runtime, failure, state })))
     }
 }
 
 impl<T> Drop for RenewingProvider<T> {
     fn drop(&mut self) {
         if self.0.owns_runtime {
-            self.0.world.stop();
+            self.0.runtime.stop();
         }
     }
 }
@@ -106,7 +106,7 @@ impl<T> Drop for RenewingProvider<T> {
 impl<T: Send + Sync + 'static> Renewer<T> {
     async fn current(self: &Arc<Self>) -> Result<Arc<T>, Error> {
         if let Some((deadline, mut running)) = self.ensure_renewal()
-            && self.world.timeout_at(deadline, running.changed()).await.is_none()
+            && self.runtime.timeout_at(deadline, running.changed()).await.is_none()
             && self.failure.get().is_none()
         {
             self.failure.set(Some(timeout_error()));
@@ -118,14 +118,14 @@ impl<T: Send + Sync + 'static> Renewer<T> {
     /// Starts a renewal unless one is running. Returns the deadline until which requests wait for
     /// it, or `None` shortly after a failure.
     fn ensure_renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
-        let (now, mut state) = (self.world.now(), self.state.locked());
+        let (now, mut state) = (self.runtime.now(), self.state.locked());
         if state.failed_at.is_some_and(|at| now.since(at) < RETRY_DELAY) {
             return None;
         }
         if state.running.as_ref().is_none_or(|(_, running)| running.has_changed().is_err()) {
             let ((running_guard, running), renewer) = (watch::channel(()), Arc::clone(self));
             state.running = Some((now, running));
-            self.world.spawn(async move {
+            self.runtime.spawn(async move {
                 renewer.renew().await;
                 drop(running_guard);
             });
@@ -147,7 +147,7 @@ impl<T: Send + Sync + 'static> Renewer<T> {
             let error = match renewed {
                 Some(Ok(credentials)) => {
                     let mut state = self.state.locked();
-                    state.last = Some((credentials, self.world.now()));
+                    state.last = Some((credentials, self.runtime.now()));
                     (state.sources, state.failed_at) = (vec![source], None);
                     return self.failure.set(None);
                 }
@@ -157,7 +157,7 @@ impl<T: Send + Sync + 'static> Renewer<T> {
             first_error.get_or_insert(error);
         }
         self.failure.set(first_error);
-        self.state.locked().failed_at = Some(self.world.now());
+        self.state.locked().failed_at = Some(self.runtime.now());
     }
 }
 

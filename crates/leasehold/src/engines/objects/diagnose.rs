@@ -16,10 +16,10 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// Fails if the store is unreachable, rejects this user, or has no conditional writes.
-pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let tag_error = |error: Error| error.with_engine(Objects::NAME);
-    let bucket = Bucket::new(url, world).map_err(tag_error)?;
-    let etags = bucket.probe(world).run().await.map_err(tag_error)?;
+    let bucket = Bucket::new(url, runtime).map_err(tag_error)?;
+    let etags = bucket.probe(runtime).run().await.map_err(tag_error)?;
     let store_time = super::clock::read(&bucket, etags).await.map_err(tag_error)?;
     let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, store_time);
     let conditions = Finding::ok(
@@ -27,7 +27,7 @@ pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>,
         "two processes cannot both take a lock",
         "the store refuses to replace an object that has changed",
     );
-    let skew = Duration::from_micros(bucket.http.server_micros().abs_diff(world.wall_micros()));
+    let skew = Duration::from_micros(bucket.http.server_micros().abs_diff(runtime.wall_micros()));
     let observed =
         format!("this host's clock and the store's differ by about {} s", skew.as_secs());
     let clock = if skew < MAX_CLOCK_SKEW {

@@ -66,9 +66,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
         _ => error,
     });
-    let (etags, world) = (etags.map_err(tag_error)?, context.world.clone());
+    let (etags, runtime) = (etags.map_err(tag_error)?, context.world.clone());
     let (leases, clock, versions) = Default::default();
-    let objects = Objects { bucket, etags, read_only, world, leases, clock, versions };
+    let objects = Objects { bucket, etags, read_only, runtime, leases, clock, versions };
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
 }
@@ -85,7 +85,7 @@ struct Objects {
     bucket: Bucket,
     etags: EtagForm,
     read_only: bool,
-    world: Runtime,
+    runtime: Runtime,
     leases: LeaseTracker,
     clock: StoreClock,
     versions: Mutex<HashMap<ResourceName, CachedVersion>>,
@@ -119,8 +119,12 @@ fn parse_content(text: &str) -> Option<(u64, &str, &str)> {
 }
 
 impl Bucket {
-    fn probe(&self, world: &Runtime) -> Probe {
-        Probe { store: Arc::clone(&self.store), folder: self.folder.clone(), world: world.clone() }
+    fn probe(&self, runtime: &Runtime) -> Probe {
+        Probe {
+            store: Arc::clone(&self.store),
+            folder: self.folder.clone(),
+            runtime: runtime.clone(),
+        }
     }
 }
 
@@ -149,7 +153,7 @@ impl Objects {
             .as_ref()
             .map_or(0, |cached| cached.write + TOKENS_PER_WRITE)
             .max(self.bucket.http.server_micros());
-        let mut content = format!("{next:016x} {:016x}\n", self.world.random());
+        let mut content = format!("{next:016x} {:016x}\n", self.runtime.random());
         if !text.is_empty() {
             content += &format!("{name}\n{text}");
         }
@@ -188,7 +192,7 @@ impl Objects {
     async fn to_stored(&self, name: &ResourceName, object: Object) -> Stored {
         let Object { write, record: text, tag, written_at, .. } = object;
         self.cache_version(name, CachedVersion { write, tag, is_free: text.is_empty() });
-        let now = leases::now(&self.world);
+        let now = leases::now(&self.runtime);
         let (version, token_base) = (write, write);
         let raw = Stored { version, token_base, time_base: now, now, text, blocker: None };
         let times = self.clock.times(&self.bucket.http, written_at);
@@ -198,7 +202,7 @@ impl Objects {
             return stored;
         }
         self.clock.refresh(&self.bucket.http, clock::read(&self.bucket, self.etags)).await;
-        let now = leases::now(&self.world);
+        let now = leases::now(&self.runtime);
         let raw = Stored { time_base: now, now, ..raw };
         self.leases.measure_with_clock(name, raw, self.clock.times(&self.bucket.http, written_at))
     }
@@ -266,7 +270,7 @@ impl RecordStore for Objects {
             }
             // An empty text is written too: a claim request without a response may still be in
             // flight, and its condition names the version that this write replaces.
-            let sent_at = leases::now(&self.world);
+            let sent_at = leases::now(&self.runtime);
             if let Some(write) = self.put(name, text).await? {
                 self.leases.on_write(name, text, write, sent_at);
                 return Ok(Write::Done(write));
@@ -276,7 +280,8 @@ impl RecordStore for Objects {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (sent_at, text) = (leases::now(&self.world), self.leases.add_stamps(name, change.text));
+        let (sent_at, text) =
+            (leases::now(&self.runtime), self.leases.add_stamps(name, change.text));
         if self.cached_version(name).is_some_and(|cached| cached.write == change.version)
             && let Some(write) = self.put(name, &text).await?
         {

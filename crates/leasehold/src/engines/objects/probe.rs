@@ -59,7 +59,7 @@ const MAX_ATTEMPTS: usize = 3;
 pub(super) struct Probe {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) folder: Path,
-    pub(super) world: Runtime,
+    pub(super) runtime: Runtime,
 }
 
 impl Probe {
@@ -86,7 +86,7 @@ impl Probe {
 
     async fn wait_for_marker(&self) -> Result<EtagForm, Error> {
         loop {
-            self.world.sleep(Duration::from_millis(500)).await;
+            self.runtime.sleep(Duration::from_millis(500)).await;
             // Errors are ignored here: this client's own probe gets and reports them too.
             if let Some(form) =
                 self.read(MARKER_OBJECT).await.ok().flatten().as_ref().and_then(parse_marker)
@@ -147,7 +147,7 @@ impl Probe {
         loop {
             // An ETag may be a hash of the content, and must change with each write.
             let text =
-                format!("Leasehold tests conditional writes: {:016x}\n", self.world.random());
+                format!("Leasehold tests conditional writes: {:016x}\n", self.runtime.random());
             match self.write(TRIAL_OBJECT, text, mode.clone()).await {
                 Err(error) if error.kind() == ErrorKind::Unavailable && attempts < MAX_ATTEMPTS => {
                 }
@@ -188,7 +188,7 @@ impl Probe {
 
     /// Sleeps for a random part of `max`, so that concurrent probes spread out.
     async fn sleep_jittered(&self, max: Duration) {
-        self.world.sleep(max / 1000 * (self.world.random() % 1000) as u32).await;
+        self.runtime.sleep(max / 1000 * (self.runtime.random() % 1000) as u32).await;
     }
 }
 

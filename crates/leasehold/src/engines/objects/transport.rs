@@ -63,7 +63,7 @@ impl Transport {
         match (self.send(request).await, retry) {
             (Err(error), Some(request)) if http::is_rate_limit(&error) => {
                 self.http.record_write_limit();
-                self.http.world().sleep(WRITE_INTERVAL).await;
+                self.http.runtime().sleep(WRITE_INTERVAL).await;
                 self.send(request).await
             }
             (result, _) => result,

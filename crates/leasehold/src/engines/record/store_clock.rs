@@ -41,7 +41,7 @@ struct Reading {
 impl StoreClock {
     /// Returns the times for a record that the store has timestamped with `written`.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
-        let (now, date) = (http.world().now(), http.server_time());
+        let (now, date) = (http.runtime().now(), http.server_time());
         let last = *self.last_reading.locked();
         let recent = |max_age| last.filter(|reading| now.since(reading.seen_at) < max_age);
         // No lease may expire early because this client's clock runs fast, or because the store's
@@ -64,11 +64,11 @@ impl StoreClock {
         probe: impl Future<Output = Result<Option<Instant>, Error>>,
     ) {
         let mut last_attempt = self.last_attempt.lock().await;
-        let now = http.world().now();
+        let now = http.runtime().now();
         if last_attempt.is_some_and(|started| now.since(started) < MAX_READING_AGE) {
             return;
         }
-        let outcome = http.world().timeout_at(now + MAX_READING_AGE, probe).await;
+        let outcome = http.runtime().timeout_at(now + MAX_READING_AGE, probe).await;
         // Set only now, so that a cancelled attempt does not keep other callers from reading.
         *last_attempt = Some(now);
         let stamp = match outcome {
@@ -82,7 +82,7 @@ impl StoreClock {
         };
         let date_ahead =
             Some(http.server_time().since(stamp)).filter(|ahead| *ahead > STAMP_MARGIN);
-        let (seen_at, date_ahead) = (http.world().now(), date_ahead.unwrap_or_default());
+        let (seen_at, date_ahead) = (http.runtime().now(), date_ahead.unwrap_or_default());
         *self.last_reading.locked() = Some(Reading { stamp, seen_at, date_ahead });
     }
 }

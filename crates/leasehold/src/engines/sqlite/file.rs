@@ -57,7 +57,7 @@ impl Files {
     }
 
     /// Waits until no other process is opening this database.
-    pub(super) fn lock_for_opening(&self, world: &Runtime) -> Result<OpenLock, Error> {
+    pub(super) fn lock_for_opening(&self, runtime: &Runtime) -> Result<OpenLock, Error> {
         let path = self.wake_dir.join("open.lock");
         let file = match files::create_file(&path) {
             Err(error) if error.kind() == IoKind::AlreadyExists => {
@@ -66,11 +66,11 @@ impl Files {
             result => result,
         };
         let file = file.map_err(|error| io_error(error, &path))?;
-        let deadline = world.now() + OPEN_TIMEOUT;
+        let deadline = runtime.now() + OPEN_TIMEOUT;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(OpenLock { _file: file }),
-                Err(TryLockError::WouldBlock) if world.now() < deadline => {
+                Err(TryLockError::WouldBlock) if runtime.now() < deadline => {
                     Runtime::pause(Duration::from_millis(1));
                 }
                 Err(error) => {

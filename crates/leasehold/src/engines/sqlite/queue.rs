@@ -21,7 +21,7 @@ const HEARTBEAT_BATCH_SIZE: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct JobQueue {
-    world: Runtime,
+    runtime: Runtime,
     events: EventSender,
     jobs: Receiver<Job>,
     admitted: VecDeque<Job>,
@@ -32,9 +32,9 @@ pub(super) struct JobQueue {
 }
 
 impl JobQueue {
-    pub(super) fn new(world: Runtime, events: EventSender, jobs: Receiver<Job>) -> JobQueue {
+    pub(super) fn new(runtime: Runtime, events: EventSender, jobs: Receiver<Job>) -> JobQueue {
         let (admitted, heartbeats, heartbeat_order) = Default::default();
-        JobQueue { world, events, jobs, admitted, heartbeats, heartbeat_order }
+        JobQueue { runtime, events, jobs, admitted, heartbeats, heartbeat_order }
     }
 
     /// Waits for the next job whose deadline has not passed. `None` once the engine is dropped.
@@ -47,7 +47,7 @@ impl JobQueue {
                 self.admit_new();
             }
             match self.admitted.pop_front() {
-                Some(job) if job.deadline() <= self.world.now() => {
+                Some(job) if job.deadline() <= self.runtime.now() => {
                     job.reject(timeout_error(), &self.events)
                 }
                 Some(job) => return Some(job),
@@ -59,7 +59,7 @@ impl JobQueue {
     /// Returns `first` and the requests that share its transaction, grouped by lock. None of them
     /// overtakes a read or a close.
     pub(super) fn take_batch(&mut self, first: Request) -> Vec<Vec<Request>> {
-        let (now, mut locks, mut deferred) = (self.world.now(), vec![vec![first]], Vec::new());
+        let (now, mut locks, mut deferred) = (self.runtime.now(), vec![vec![first]], Vec::new());
         for _ in 0..MAX_BATCH_SIZE {
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= now => job.reject(timeout_error(), &self.events),
@@ -99,7 +99,7 @@ impl JobQueue {
     // The pause is short and random, so that no client waits for long or is always just too late.
     // After eight tries the pauses get shorter, which favours the clients that have waited longest.
     pub(super) fn back_off(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {
-        let now = self.world.now();
+        let now = self.runtime.now();
         if now >= deadline {
             return Err(timeout_error());
         }
@@ -110,7 +110,7 @@ impl JobQueue {
         }
         let max_jitter = if *tries < 8 { 450 } else { 100 };
         *tries += 1;
-        Runtime::pause(Duration::from_micros(50 + self.world.random() % max_jitter));
+        Runtime::pause(Duration::from_micros(50 + self.runtime.random() % max_jitter));
         Ok(())
     }
 
@@ -176,8 +176,8 @@ mod tests {
     #[test]
     fn release_overtakes_only_heartbeats_of_other_claims() {
         let (sender, jobs) = std::sync::mpsc::channel();
-        let world = Runtime::with_thread("queue").unwrap();
-        let mut queue = JobQueue::new(world, EventSender::new(drop), jobs);
+        let runtime = Runtime::with_thread("queue").unwrap();
+        let mut queue = JobQueue::new(runtime, EventSender::new(drop), jobs);
         let second = Duration::from_secs(1);
         let terms = LeaseTerms {
             ttl: second,

@@ -25,21 +25,21 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(super) struct ReadOnlyEngine {
     path: PathBuf,
-    world: Runtime,
+    runtime: Runtime,
     boot: String,
 }
 
 impl ReadOnlyEngine {
     /// Checks that the path is a lock database that this user can read, or could become one.
-    pub(super) fn open(config: Config, world: &Runtime) -> Result<ReadOnlyEngine, Error> {
+    pub(super) fn open(config: Config, runtime: &Runtime) -> Result<ReadOnlyEngine, Error> {
         if let Some(parent) = config.path.parent().filter(|parent| !parent.exists())
             && !config.creates_dir
         {
             return Err(missing_dir_error(parent));
         }
         let boot = runtime::boot_id().map_err(unknown_boot_error)?;
-        let reader = ReadOnlyEngine { path: config.path, world: world.clone(), boot };
-        reader.read(world.now() + OPEN_TIMEOUT, &|_, _| Ok(()))?;
+        let reader = ReadOnlyEngine { path: config.path, runtime: runtime.clone(), boot };
+        reader.read(runtime.now() + OPEN_TIMEOUT, &|_, _| Ok(()))?;
         Ok(reader)
     }
 
@@ -74,7 +74,7 @@ impl ReadOnlyEngine {
             let before = mtime_if_unused();
             let result = self.try_read(&path, before.is_some(), query);
             let is_busy = matches!(&result, Err(OpenError::Sql(error)) if is_busy(error));
-            if (is_busy || before != mtime_if_unused()) && self.world.now() < deadline {
+            if (is_busy || before != mtime_if_unused()) && self.runtime.now() < deadline {
                 Runtime::pause(Duration::from_millis(1));
                 continue;
             }
@@ -107,7 +107,7 @@ impl ReadOnlyEngine {
         if is_new(&db, path)? {
             return Ok(None);
         }
-        Ok(Some(query(Rows(&db), LocalClient { boot: &self.boot, now: now(&self.world) })?))
+        Ok(Some(query(Rows(&db), LocalClient { boot: &self.boot, now: now(&self.runtime) })?))
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) type BackOff<'p> = &'p mut dyn FnMut() -> Result<(), Error>;
 #[derive(Debug)]
 pub(super) struct Store {
     config: Config,
-    world: Runtime,
+    runtime: Runtime,
     boot: String,
     client_info: String,
     labels: Labels,
@@ -82,7 +82,7 @@ impl Store {
             .expect("strings and a number are always JSON");
         let mut store = Store {
             config,
-            world: context.world.clone(),
+            runtime: context.world.clone(),
             boot,
             client_info,
             labels: context.events.labels().clone(),
@@ -109,7 +109,7 @@ impl Store {
         back_off: BackOff<'_>,
         body: impl Fn(&Transaction<'_>) -> SqlResult<T>,
     ) -> Result<T, Error> {
-        let wall = self.world.wall_micros().min(Token::MAX_COUNTER / 2);
+        let wall = self.runtime.wall_micros().min(Token::MAX_COUNTER / 2);
         let wall_micros = i64::try_from(wall).expect("half of 2^53 is a positive i64");
         let sweep = &mut std::mem::take(&mut self.sweep);
         let (client_info, labels) = (self.client_info.clone(), self.labels.clone());
@@ -143,8 +143,8 @@ impl Store {
     ) -> Result<T, Error> {
         let mut reopens = 0;
         loop {
-            let (world, boot) = (self.world.clone(), self.boot.clone());
-            let local = || LocalClient { boot: &boot, now: now(&world) };
+            let (runtime, boot) = (self.runtime.clone(), self.boot.clone());
+            let local = || LocalClient { boot: &boot, now: now(&runtime) };
             match self.ensure_open()?.attempt(mode, &local, body) {
                 Ok(value) => return Ok(value),
                 Err(AttemptError::Busy) => back_off()?,
@@ -163,7 +163,7 @@ impl Store {
 
     fn ensure_open(&mut self) -> Result<&mut OpenDatabase, Error> {
         if self.database.is_none() {
-            self.database = Some(OpenDatabase::new(&self.config, &self.world)?);
+            self.database = Some(OpenDatabase::new(&self.config, &self.runtime)?);
         }
         Ok(self.database.as_mut().expect("opened above"))
     }
@@ -178,11 +178,11 @@ impl Store {
 }
 
 impl OpenDatabase {
-    fn new(config: &Config, world: &Runtime) -> Result<OpenDatabase, Error> {
+    fn new(config: &Config, runtime: &Runtime) -> Result<OpenDatabase, Error> {
         let files = Files::prepare(config)?;
-        let lock = files.lock_for_opening(world)?;
+        let lock = files.lock_for_opening(runtime)?;
         files.create_if_missing(&lock)?;
-        let deadline = world.now() + OPEN_TIMEOUT;
+        let deadline = runtime.now() + OPEN_TIMEOUT;
         loop {
             match connect(&files.db) {
                 Ok(db) => {
@@ -191,7 +191,7 @@ impl OpenDatabase {
                     };
                     return Ok(OpenDatabase { db, files, file_ids });
                 }
-                Err(OpenError::Sql(error)) if is_busy(&error) && world.now() < deadline => {
+                Err(OpenError::Sql(error)) if is_busy(&error) && runtime.now() < deadline => {
                     Runtime::pause(Duration::from_millis(1))
                 }
                 Err(OpenError::Sql(error)) => return Err(sql_error(error, &files.db)),
@@ -330,8 +330,8 @@ fn create_tables(db: &Connection) -> SqlResult<()> {
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
-pub(super) fn now(world: &Runtime) -> Nanos {
-    instant_nanos(world.now())
+pub(super) fn now(runtime: &Runtime) -> Nanos {
+    instant_nanos(runtime.now())
 }
 
 pub(super) fn is_busy(error: &rusqlite::Error) -> bool {

@@ -49,7 +49,7 @@ impl WakeDir {
     pub(super) fn listen(
         &self,
         client: u64,
-        world: &Runtime,
+        runtime: &Runtime,
         events: EventSender,
     ) -> Result<WakeSocket, Error> {
         let path = self.path.join(file_name(client));
@@ -61,7 +61,7 @@ impl WakeDir {
                 events.send(event);
             }
         };
-        world.spawn(async move {
+        runtime.spawn(async move {
             select(pin!(datagrams.receive(forward)), stopped).await;
         });
         Ok(WakeSocket { path, _name: name, _stop: stop })

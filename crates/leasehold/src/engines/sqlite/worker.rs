@@ -81,7 +81,7 @@ pub(super) struct Worker {
 /// Delivers replies and wake-ups to this client and to others.
 #[derive(Debug)]
 struct Notifier {
-    world: Runtime,
+    runtime: Runtime,
     client: u64,
     events: EventSender,
     /// This client's open claims.
@@ -97,10 +97,10 @@ impl Worker {
         context: Context,
         jobs: Receiver<Job>,
     ) -> Result<Worker, Error> {
-        let Context { world, client, events, .. } = context;
-        let queue = JobQueue::new(world.clone(), events.clone(), jobs);
+        let Context { world: runtime, client, events, .. } = context;
+        let queue = JobQueue::new(runtime.clone(), events.clone(), jobs);
         let (claims, next_check) = (BTreeSet::new(), Instant::from_nanos(0));
-        let mut notifier = Notifier { world, client, events, claims, sockets: None, next_check };
+        let mut notifier = Notifier { runtime, client, events, claims, sockets: None, next_check };
         notifier.connect(&store)?;
         Ok(Worker { queue, store, notifier })
     }
@@ -206,14 +206,14 @@ impl Notifier {
         // The old socket goes first: dropping it removes its name.
         self.sockets = None;
         let dir = WakeDir::open(&store.files()?.wake_dir)?;
-        let socket = dir.listen(self.client, &self.world, self.events.clone())?;
+        let socket = dir.listen(self.client, &self.runtime, self.events.clone())?;
         self.sockets = Some((dir, socket));
         Ok(())
     }
 
     /// True if this client's socket was removed. Checks at most once per interval.
     fn is_socket_gone(&mut self) -> bool {
-        let now = self.world.now();
+        let now = self.runtime.now();
         if now < self.next_check {
             return false;
         }

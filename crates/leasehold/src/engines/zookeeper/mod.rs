@@ -63,7 +63,7 @@ pub(crate) async fn connect_as(
     let store = Zookeeper {
         link,
         root,
-        world: context.world.clone(),
+        runtime: context.world.clone(),
         leases: LeaseTracker::default(),
         versions: Mutex::default(),
         names: Mutex::default(),
@@ -104,7 +104,7 @@ struct Zookeeper {
     link: Link<Connection>,
     /// The path of the node `leasehold`.
     root: String,
-    world: Runtime,
+    runtime: Runtime,
     leases: LeaseTracker,
     versions: Mutex<HashMap<ResourceName, CachedVersion>>,
     /// All lock names, as of the start of the last listing.
@@ -149,14 +149,14 @@ impl Zookeeper {
 
     fn cached_version(&self, name: &ResourceName) -> Option<CachedVersion> {
         let cached = self.versions.locked().get(name).copied();
-        cached.filter(|cached| self.world.now().since(cached.cached_at) < MAX_CACHE_AGE)
+        cached.filter(|cached| self.runtime.now().since(cached.cached_at) < MAX_CACHE_AGE)
     }
 
     fn cache_version(&self, name: &ResourceName, stat: &Stat) -> u64 {
         let version = CachedVersion {
             write: write_number(stat),
             node_version: stat.version,
-            cached_at: self.world.now(),
+            cached_at: self.runtime.now(),
         };
         let mut versions = self.versions.locked();
         if versions.len() >= MAX_CACHED_VERSIONS {
@@ -172,8 +172,8 @@ impl Zookeeper {
         (text, stat): (String, Stat),
         connection: &Connection,
     ) -> Stored {
-        let age = connection.clock.age(&stat, &self.world);
-        let (version, now) = (self.cache_version(name, &stat), leases::now(&self.world));
+        let age = connection.clock.age(&stat, &self.runtime);
+        let (version, now) = (self.cache_version(name, &stat), leases::now(&self.runtime));
         let stored =
             Stored { version, token_base: version, time_base: now, now, text, blocker: None };
         // The server rounds its clock down to milliseconds.
@@ -195,7 +195,7 @@ impl Zookeeper {
     ) -> Result<Stored, Error> {
         match node {
             Ok(node) => {
-                connection.refresh_clock(&self.world).await?;
+                connection.refresh_clock(&self.runtime).await?;
                 Ok(self.to_stored(name, node, connection))
             }
             Err(ZooKeeperError::Rejected(code::NO_NODE)) => {
@@ -217,7 +217,7 @@ impl Zookeeper {
         change: Change<'_>,
     ) -> Result<Write, Error> {
         let connection = self.link.session().await?;
-        let sent_at = leases::now(&self.world);
+        let sent_at = leases::now(&self.runtime);
         let inboxes = Notification::group_by_client(change.notifications).into_iter();
         let mut writes: Vec<_> = inboxes
             .map(|(client, text)| (opener::inbox_path(&self.root, client), text, -1))
@@ -248,7 +248,7 @@ impl Zookeeper {
                 Err((_, error)) => return Err(to_error(error)),
             }
         };
-        connection.clock.set(&stat, &self.world);
+        connection.clock.set(&stat, &self.runtime);
         let write = self.cache_version(name, &stat);
         self.leases.on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
         Ok(Write::Done(write))
@@ -275,12 +275,12 @@ impl RecordStore for Zookeeper {
             return self.put(name, count, change).await;
         }
         let connection = self.link.session().await?;
-        let (path, sent_at) = (self.path(name.as_str()), leases::now(&self.world));
+        let (path, sent_at) = (self.path(name.as_str()), leases::now(&self.runtime));
         let created = connection.session.create(&path, text, &connection.acl, 0);
         let (created, node) = join(created, connection.session.read(&path, false)).await;
         match created {
             Ok(stat) => {
-                connection.clock.set(&stat, &self.world);
+                connection.clock.set(&stat, &self.runtime);
                 let write = self.cache_version(name, &stat);
                 self.leases.on_write(name, text, write, sent_at);
                 return Ok(Write::Done(write));
@@ -345,7 +345,7 @@ impl RecordStore for Zookeeper {
         let results =
             join_all(page.iter().map(|name| connection.session.read(&self.path(name), false)))
                 .await;
-        connection.refresh_clock(&self.world).await?;
+        connection.refresh_clock(&self.runtime).await?;
         let mut records = Vec::with_capacity(page.len());
         for (name, node) in page.into_iter().zip(results) {
             // Skip invalid names: no Leasehold client wrote them.

@@ -48,14 +48,14 @@ impl LeaderClock {
         *self.0.locked()
     }
 
-    pub(super) fn set(&self, stat: &Stat, world: &Runtime) {
-        *self.0.locked() = (*stat, world.now());
+    pub(super) fn set(&self, stat: &Stat, runtime: &Runtime) {
+        *self.0.locked() = (*stat, runtime.now());
     }
 
     /// Returns a lower bound on the time since a node was written.
-    pub(super) fn age(&self, node: &Stat, world: &Runtime) -> Duration {
+    pub(super) fn age(&self, node: &Stat, runtime: &Runtime) -> Duration {
         let (last, received_at) = self.read();
-        let elapsed = world.now().since(received_at);
+        let elapsed = runtime.now().since(received_at);
         // A fast local clock must not expire a lease early. The server rounds its clock down to
         // milliseconds.
         let leader_now = leader_time(last.mtime) + elapsed.mul_f64(0.99);
@@ -67,13 +67,13 @@ impl LeaderClock {
 
 impl Connection {
     /// Fetches the leader's time if the last reading is too old.
-    pub(super) async fn refresh_clock(&self, world: &Runtime) -> Result<(), Error> {
-        if world.now().since(self.clock.read().1) > MAX_CLOCK_AGE {
+    pub(super) async fn refresh_clock(&self, runtime: &Runtime) -> Result<(), Error> {
+        if runtime.now().since(self.clock.read().1) > MAX_CLOCK_AGE {
             let stat = match &self.inbox {
                 Some(inbox) => self.session.write(inbox, "", -1).await.map_err(to_error)?,
-                None => local_time(world),
+                None => local_time(runtime),
             };
-            self.clock.set(&stat, world);
+            self.clock.set(&stat, runtime);
         }
         Ok(())
     }
@@ -81,8 +81,8 @@ impl Connection {
 
 /// Only a write reveals the leader's clock, so a read-only client uses the host's. This affects
 /// what it displays, but no lease.
-fn local_time(world: &Runtime) -> Stat {
-    Stat { mzxid: i64::MAX, mtime: (world.wall_micros() / 1000).cast_signed(), version: 0 }
+fn local_time(runtime: &Runtime) -> Stat {
+    Stat { mzxid: i64::MAX, mtime: (runtime.wall_micros() / 1000).cast_signed(), version: 0 }
 }
 
 /// Returns the node in which a client receives its notifications.
@@ -100,7 +100,7 @@ pub(super) struct ZookeeperOpener {
     /// The newest transaction that this client has seen. A server that lacks it is not used.
     last_zxid: Arc<AtomicI64>,
     claims: Claims,
-    world: Runtime,
+    runtime: Runtime,
     attempts: AtomicUsize,
     /// Each `USER:PASSWORD` that this client has had, oldest first.
     logins: Mutex<Vec<String>>,
@@ -148,7 +148,7 @@ impl ZookeeperOpener {
             client: context.client,
             last_zxid,
             claims,
-            world: context.world.clone(),
+            runtime: context.world.clone(),
             attempts: AtomicUsize::new(0),
             logins: Mutex::default(),
         })
@@ -182,7 +182,7 @@ impl ZookeeperOpener {
         let first = self.attempts.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
         addresses.rotate_left(first);
         let connected =
-            dial::first_success(&self.world, addresses.into_iter().map(dial::connect)).await;
+            dial::first_success(&self.runtime, addresses.into_iter().map(dial::connect)).await;
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     }
 
@@ -195,7 +195,7 @@ impl ZookeeperOpener {
             stream,
             Arc::clone(&self.last_zxid),
             Arc::clone(&changed),
-            self.world.clone(),
+            self.runtime.clone(),
         )
         .await;
         let (session, io_task) = opened.map_err(|error| {
@@ -226,7 +226,7 @@ impl ZookeeperOpener {
         }
         if self.claims.events.is_read_only() {
             session.send(opcode::SYNC, Message::default().bytes(&self.root)).await?;
-            let clock = LeaderClock(Mutex::new((local_time(&self.world), self.world.now())));
+            let clock = LeaderClock(Mutex::new((local_time(&self.runtime), self.runtime.now())));
             return Ok(Connection { session, acl: node_acl, clock, inbox: None });
         }
         let inbox = inbox_path(&self.root, self.client);
@@ -246,7 +246,7 @@ impl ZookeeperOpener {
             }
         };
         session.read(&inbox, true).await?;
-        let clock = LeaderClock(Mutex::new((stat, self.world.now())));
+        let clock = LeaderClock(Mutex::new((stat, self.runtime.now())));
         Ok(Connection { session, acl: node_acl, clock, inbox: Some(inbox) })
     }
 
@@ -286,7 +286,7 @@ impl Opener for ZookeeperOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, IoTask), Error> {
         let open = |index: usize| self.open_host(&self.servers.hosts[index]);
-        self.servers.login.source.on_login(self.servers.open_first(&self.world, open).await)
+        self.servers.login.source.on_login(self.servers.open_first(&self.runtime, open).await)
     }
 
     fn endpoint(&self) -> String {

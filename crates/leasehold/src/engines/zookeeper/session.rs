@@ -52,7 +52,7 @@ struct SessionIo {
     last_zxid: Arc<AtomicI64>,
     changed: Arc<Notify>,
     subscribers: Arc<Subscribers>,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Drop for SessionIo {
@@ -70,7 +70,7 @@ impl Session {
         mut stream: S,
         last_zxid: Arc<AtomicI64>,
         changed: Arc<Notify>,
-        world: Runtime,
+        runtime: Runtime,
     ) -> io::Result<(Session, impl Future<Output = ()> + Send)>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -94,7 +94,7 @@ impl Session {
         let work = async move {
             let (mut input, mut output) = split(stream);
             let session_io =
-                SessionIo { pending: Mutex::default(), last_zxid, changed, subscribers, world };
+                SessionIo { pending: Mutex::default(), last_zxid, changed, subscribers, runtime };
             // The server replies to pings, so a silent server is dead.
             let receiving = session_io.receive(&mut input, timeout * 2 / 3);
             select(pin!(receiving), pin!(session_io.transmit(&mut output, queue, timeout / 3)))
@@ -221,7 +221,8 @@ impl SessionIo {
         let mut xid = 0;
         loop {
             let written =
-                match self.world.timeout_at(self.world.now() + interval, requests.recv()).await {
+                match self.runtime.timeout_at(self.runtime.now() + interval, requests.recv()).await
+                {
                     Some(Some((op, message, reply))) => {
                         self.pending.locked().push_back(reply);
                         xid = (xid + 1) & i32::MAX;
@@ -243,7 +244,7 @@ impl SessionIo {
     /// Dispatches incoming messages until none arrives within `timeout`.
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin), timeout: Duration) {
         while let Some(Ok(message)) =
-            self.world.timeout_at(self.world.now() + timeout, read_message(input)).await
+            self.runtime.timeout_at(self.runtime.now() + timeout, read_message(input)).await
         {
             let mut reader = Reader(&message);
             let (xid, zxid, error) = (reader.int(), reader.long(), reader.int());

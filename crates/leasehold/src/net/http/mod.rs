@@ -49,7 +49,7 @@ impl HttpRoute {
 
 /// The connections to one service.
 pub(crate) struct Http {
-    world: Runtime,
+    runtime: Runtime,
     state: Mutex<ServiceState>,
 }
 
@@ -69,7 +69,7 @@ impl Http {
     ///
     /// # Errors
     /// Config, if the certificates cannot be used.
-    pub(crate) fn new(route: HttpRoute, world: &Runtime) -> Result<Http, Error> {
+    pub(crate) fn new(route: HttpRoute, runtime: &Runtime) -> Result<Http, Error> {
         let state = ServiceState {
             client: HttpPool::new(&route)?,
             route,
@@ -77,11 +77,11 @@ impl Http {
             paused_until: Instant::from_nanos(0),
             write_limit_until: Instant::from_nanos(0),
         };
-        Ok(Http { world: world.clone(), state: Mutex::new(state) })
+        Ok(Http { runtime: runtime.clone(), state: Mutex::new(state) })
     }
 
-    pub(crate) fn world(&self) -> &Runtime {
-        &self.world
+    pub(crate) fn runtime(&self) -> &Runtime {
+        &self.runtime
     }
 
     /// Returns the client for the next request.
@@ -90,7 +90,7 @@ impl Http {
     /// Unavailable during a `Retry-After` pause. Nothing was sent in that case.
     pub(crate) fn client(&self) -> Result<HttpPool, Error> {
         let state = self.state.locked();
-        if self.world.now() < state.paused_until {
+        if self.runtime.now() < state.paused_until {
             return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
         }
         Ok(state.client.clone())
@@ -104,7 +104,7 @@ impl Http {
     /// Records that a write was rejected with 429. If that came with `Retry-After`, the limit
     /// applies to all requests, and the pause already respects it.
     pub(crate) fn record_write_limit(&self) {
-        let (now, mut state) = (self.world.now(), self.state.locked());
+        let (now, mut state) = (self.runtime.now(), self.state.locked());
         if state.paused_until <= now {
             state.write_limit_until = now + Duration::from_secs(300);
         }
@@ -112,7 +112,7 @@ impl Http {
 
     /// Returns true for five minutes after [`Http::record_write_limit`].
     pub(crate) fn limits_writes(&self) -> bool {
-        self.world.now() < self.state.locked().write_limit_until
+        self.runtime.now() < self.state.locked().write_limit_until
     }
 
     pub(crate) fn has_responded(&self) -> bool {
@@ -121,7 +121,7 @@ impl Http {
 
     /// Records the `Date` and `Retry-After` headers of a response.
     pub(crate) fn on_response(&self, status: StatusCode, headers: &HeaderMap) {
-        let (now, mut state) = (self.world.now(), self.state.locked());
+        let (now, mut state) = (self.runtime.now(), self.state.locked());
         if let Some(date) =
             header_text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
         {
@@ -189,22 +189,22 @@ impl Http {
             .last_date
             .and_then(|(date, received)| Some((from_unix_secs(date)?, received)));
         match date {
-            Some((date, received)) => date + self.world.now().since(received),
-            None => Instant::from_nanos(self.world.wall_micros().saturating_mul(1000)),
+            Some((date, received)) => date + self.runtime.now().since(received),
+            None => Instant::from_nanos(self.runtime.wall_micros().saturating_mul(1000)),
         }
     }
 
     /// Returns the server's time in µs since 1970. `Date` only has whole seconds, so this host's
     /// clock supplies the fraction if it agrees.
     pub(crate) fn server_micros(&self) -> u64 {
-        let (wall, date) = (self.world.wall_micros(), self.state.locked().last_date);
+        let (wall, date) = (self.runtime.wall_micros(), self.state.locked().last_date);
         let Some((date, received)) =
             date.and_then(|(date, received)| Some((u64::try_from(date).ok()?, received)))
         else {
             return wall;
         };
         let elapsed =
-            u64::try_from(self.world.now().since(received).as_micros()).unwrap_or(u64::MAX);
+            u64::try_from(self.runtime.now().since(received).as_micros()).unwrap_or(u64::MAX);
         let earliest = date.saturating_mul(1_000_000).saturating_add(elapsed);
         wall.clamp(earliest, earliest.saturating_add(1_000_000))
     }
@@ -277,7 +277,7 @@ pub(crate) fn is_rate_limit(error: &Error) -> bool {
 /// # Errors
 /// Those of `work`, and unavailable if it takes too long.
 pub(crate) async fn open<T, F>(
-    world: &Runtime,
+    runtime: &Runtime,
     has_responded: impl Fn() -> bool + Send + 'static,
     work: F,
 ) -> Result<T, Error>
@@ -285,8 +285,8 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
 {
-    let clock = world.clone();
-    let task = world.spawn_with_output(async move {
+    let clock = runtime.clone();
+    let task = runtime.spawn_with_output(async move {
         let timed_out = || Err(Error::unavailable("the server does not answer"));
         let mut work = std::pin::pin!(work);
         let mut result = clock.timeout_at(clock.now() + OPEN_TIMEOUT, &mut work).await;

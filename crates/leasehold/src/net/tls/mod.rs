@@ -226,7 +226,7 @@ pub(crate) fn is_unsupported_cert(error: &(dyn StdError + 'static)) -> bool {
 /// Parses and queries a certificate, for fuzzing.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
-    if let Some(certificate) = X509::read(bytes) {
+    if let Some(certificate) = X509::parse(bytes) {
         let _ = (certificate.has_common_name("h"), certificate.allows_path_len(1));
     }
 }

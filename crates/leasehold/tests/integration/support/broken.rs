@@ -70,7 +70,7 @@ pub fn open(flaw: Flaw) -> impl Store {
     let state = Arc::new(Mutex::new(SharedState::default()));
     Fixture {
         store: MemoryStore::new(),
-        world: Runtime::with_thread("broken").unwrap(),
+        runtime: Runtime::with_thread("broken").unwrap(),
         flaw,
         state,
     }
@@ -78,7 +78,7 @@ pub fn open(flaw: Flaw) -> impl Store {
 
 struct Fixture {
     store: MemoryStore,
-    world: Runtime,
+    runtime: Runtime,
     flaw: Flaw,
     state: Arc<Mutex<SharedState>>,
 }
@@ -96,7 +96,7 @@ struct SharedState {
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
@@ -104,8 +104,9 @@ impl Store for Fixture {
         let inner = self
             .store
             .engine(Context { events: break_events(context.events.clone(), self.flaw), ..context });
-        let (store, world, state) = (self.store.clone(), self.world.clone(), self.state.clone());
-        let broken = BrokenEngine { inner, store, world, state, flaw: self.flaw, client };
+        let (store, runtime, state) =
+            (self.store.clone(), self.runtime.clone(), self.state.clone());
+        let broken = BrokenEngine { inner, store, runtime, state, flaw: self.flaw, client };
         Box::pin(async { Arc::new(broken) as Arc<dyn Engine> })
     }
 
@@ -122,7 +123,7 @@ impl Store for Fixture {
 struct BrokenEngine {
     inner: Arc<dyn Engine>,
     store: MemoryStore,
-    world: Runtime,
+    runtime: Runtime,
     state: Arc<Mutex<SharedState>>,
     flaw: Flaw,
     client: u64,
@@ -285,7 +286,7 @@ impl BrokenEngine {
             Flaw::TokensPerClient => grant.token = state.next_token(&self.client.to_string()),
             Flaw::GrantEndsWithQueueEntry => grant.bound = LeaseSpan::FromClaim(req.number),
             Flaw::RenewalShortens => {
-                state.expiries.insert(req.claim, self.world.now() + ttl);
+                state.expiries.insert(req.claim, self.runtime.now() + ttl);
             }
             _ => {}
         }
@@ -303,8 +304,8 @@ impl BrokenEngine {
             }
             Flaw::RenewalShortens => {
                 let expiry =
-                    self.state.lock().unwrap().expiries.insert(req.claim, self.world.now() + ttl);
-                if expiry.is_some_and(|expiry| expiry < self.world.now()) {
+                    self.state.lock().unwrap().expiries.insert(req.claim, self.runtime.now() + ttl);
+                if expiry.is_some_and(|expiry| expiry < self.runtime.now()) {
                     return Ok(RenewReply::Lost);
                 }
             }

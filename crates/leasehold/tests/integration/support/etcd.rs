@@ -19,18 +19,18 @@ pub fn open() -> impl Store {
         server.enable_auth("p");
         server
     });
-    Fixture { server, prefix, world: Runtime::with_thread("etcd").unwrap() }
+    Fixture { server, prefix, runtime: Runtime::with_thread("etcd").unwrap() }
 }
 
 struct Fixture {
     server: &'static EtcdServer,
     prefix: String,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

@@ -11,18 +11,18 @@ use std::sync::Arc;
 pub fn open() -> impl Store {
     Fixture {
         name: format!("fallback {:x}", Runtime::unique_id()),
-        world: Runtime::with_thread("fallback").unwrap(),
+        runtime: Runtime::with_thread("fallback").unwrap(),
     }
 }
 
 struct Fixture {
     name: String,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
@@ -38,10 +38,15 @@ impl Store for Fixture {
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         Box::pin(async move {
-            let (world, about) = (self.world.clone(), leasehold::ClientInfo::this_process(None));
+            let (runtime, about) =
+                (self.runtime.clone(), leasehold::ClientInfo::this_process(None));
             let events = leasehold::engine::EventSender::new(|_| {});
-            let store =
-                MemoryStore::named(&self.name).engine(Context { world, client: 1, about, events });
+            let store = MemoryStore::named(&self.name).engine(Context {
+                world: runtime,
+                client: 1,
+                about,
+                events,
+            });
             let lock = store.inspect(resource.clone(), Instant::FAR).await.unwrap();
             lock.holders.iter().chain(&lock.waiters).map(|claim| format!("{claim:?}")).collect()
         })

@@ -12,17 +12,17 @@ use std::sync::{Arc, OnceLock};
 pub fn open() -> impl Store {
     static SERVER: OnceLock<KubeServer> = OnceLock::new();
     let server = SERVER.get_or_init(KubeServer::start);
-    Fixture { server, world: Runtime::with_thread("kubernetes").unwrap() }
+    Fixture { server, runtime: Runtime::with_thread("kubernetes").unwrap() }
 }
 
 struct Fixture {
     server: &'static KubeServer,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

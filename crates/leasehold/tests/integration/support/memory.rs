@@ -7,17 +7,17 @@ use leasehold::runtime::Runtime;
 use std::sync::Arc;
 
 pub fn open() -> impl Store {
-    Fixture { store: MemoryStore::new(), world: Runtime::with_thread("memory").unwrap() }
+    Fixture { store: MemoryStore::new(), runtime: Runtime::with_thread("memory").unwrap() }
 }
 
 struct Fixture {
     store: MemoryStore,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

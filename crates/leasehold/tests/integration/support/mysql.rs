@@ -31,18 +31,18 @@ pub fn open() -> impl Store {
     let server = SERVER.get_or_init(MysqlServer::start);
     let database = format!("d{}", NEXT_DATABASE.fetch_add(1, Ordering::Relaxed));
     server.query(&setup_sql(&database));
-    Fixture { server, database, world: Runtime::with_thread("mysql").unwrap() }
+    Fixture { server, database, runtime: Runtime::with_thread("mysql").unwrap() }
 }
 
 struct Fixture {
     server: &'static MysqlServer,
     database: String,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

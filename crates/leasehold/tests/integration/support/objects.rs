@@ -16,18 +16,18 @@ pub fn open() -> impl Store {
     let server = SERVER.get_or_init(MinioServer::start);
     Fixture {
         url: server.url_at(server.port(), &folder),
-        world: Runtime::with_thread("s3").unwrap(),
+        runtime: Runtime::with_thread("s3").unwrap(),
     }
 }
 
 struct Fixture {
     url: String,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

@@ -40,18 +40,18 @@ pub fn open() -> impl Store {
         server
     });
     server.query(&setup_sql(&schema));
-    Fixture { server, schema, world: Runtime::with_thread("postgres").unwrap() }
+    Fixture { server, schema, runtime: Runtime::with_thread("postgres").unwrap() }
 }
 
 struct Fixture {
     server: &'static PostgresServer,
     schema: String,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

@@ -12,17 +12,17 @@ use std::sync::Arc;
 
 /// Opens an isolated store on a fresh server.
 pub fn open() -> impl Store {
-    Fixture { server: RedisServer::start(), world: Runtime::with_thread("redis").unwrap() }
+    Fixture { server: RedisServer::start(), runtime: Runtime::with_thread("redis").unwrap() }
 }
 
 struct Fixture {
     server: RedisServer,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

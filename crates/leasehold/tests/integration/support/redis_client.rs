@@ -34,7 +34,7 @@ pub fn name(text: &str) -> ResourceName {
 pub struct Client {
     pub engine: Requester,
     pub redis: Arc<RedisEngine>,
-    pub world: Runtime,
+    pub runtime: Runtime,
     pub id: u64,
     events: UnboundedReceiver<Event>,
 }
@@ -51,25 +51,25 @@ impl Client {
     }
 
     pub async fn open_with(url: &str, options: RedisOptions) -> Result<Client, Error> {
-        let world = Runtime::with_thread("redis").unwrap();
-        let id = world.random();
+        let runtime = Runtime::with_thread("redis").unwrap();
+        let id = runtime.random();
         let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
         let mut opened = None;
         let open = async |context| {
             let redis = RedisEngine::connect(url, options, context).await?;
             Ok(opened.insert(redis).clone() as Arc<dyn Engine>)
         };
-        let (engine, events) = Requester::open((&world, id, info), open).await?;
+        let (engine, events) = Requester::open((&runtime, id, info), open).await?;
         let redis = opened.expect("the closure has opened the engine");
-        Ok(Client { engine, redis, world, id, events })
+        Ok(Client { engine, redis, runtime, id, events })
     }
 
     pub fn new_id(&self) -> ClaimId {
-        ClaimId::new(self.id, self.world.random())
+        ClaimId::new(self.id, self.runtime.random())
     }
 
     pub fn deadline(&self, timeout: Duration) -> Instant {
-        self.world.now() + timeout
+        self.runtime.now() + timeout
     }
 
     /// Builds claim request number `no`. A task awaits the first; later ones are driver retries.

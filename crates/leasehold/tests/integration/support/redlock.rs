@@ -13,17 +13,17 @@ use std::time::Duration;
 
 /// Opens an isolated store on three fresh servers.
 pub fn open() -> impl Store {
-    Fixture { servers: Servers::start(3), world: Runtime::with_thread("redlock").unwrap() }
+    Fixture { servers: Servers::start(3), runtime: Runtime::with_thread("redlock").unwrap() }
 }
 
 struct Fixture {
     servers: Servers,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
@@ -42,7 +42,7 @@ impl Store for Fixture {
                 if self.servers.residue(resource).is_empty() {
                     return Vec::new();
                 }
-                self.world.sleep(Duration::from_millis(10)).await;
+                self.runtime.sleep(Duration::from_millis(10)).await;
             }
             self.servers.residue(resource)
         })

@@ -18,7 +18,7 @@ pub fn open() -> Database {
 /// A lock database that is deleted with its directory on drop.
 pub struct Database {
     directory: TempDir,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Database {
@@ -26,7 +26,7 @@ impl Database {
     pub fn new() -> Database {
         Database {
             directory: TempDir::new().unwrap(),
-            world: Runtime::with_thread("sqlite").unwrap(),
+            runtime: Runtime::with_thread("sqlite").unwrap(),
         }
     }
 
@@ -53,7 +53,7 @@ impl Database {
 
 impl Store for Database {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

@@ -17,19 +17,19 @@ pub fn open() -> impl Store {
     Fixture {
         server: SERVER.get_or_init(ZookeeperServer::start),
         path,
-        world: Runtime::with_thread("zookeeper").unwrap(),
+        runtime: Runtime::with_thread("zookeeper").unwrap(),
     }
 }
 
 struct Fixture {
     server: &'static ZookeeperServer,
     path: String,
-    world: Runtime,
+    runtime: Runtime,
 }
 
 impl Store for Fixture {
     fn world(&self) -> &Runtime {
-        &self.world
+        &self.runtime
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {

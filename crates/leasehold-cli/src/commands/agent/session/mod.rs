@@ -303,7 +303,7 @@ impl Session {
     }
 
     fn report_loss(&self, id: u64, hold: &mut AgentHold, reason: HoldLoss) {
-        if hold.mark_reported() {
+        if hold.mark_loss_reported() {
             let code = (self.version > 1).then(|| reason.as_str());
             self.outbox.send(&LossEvent { lost: id, why: reason.to_string(), reason: code });
             // Monitors detect an expiry themselves, and the other reasons have their own notices.

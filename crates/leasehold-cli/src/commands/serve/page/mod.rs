@@ -1,6 +1,6 @@
 //! The dashboard: its static files, its event stream, and the force-release action.
 
-use super::access::Rejection;
+use super::auth::Rejection;
 use super::listener::Peer;
 use super::samples::Sample;
 use super::state::ServerState;
@@ -98,7 +98,7 @@ async fn route(server: Arc<ServerState>, request: Request) -> Result<Response, R
         ("/doctor", _) => findings(&server, &request).await,
         (_, None) => release(&server, &request).await,
         (_, Some((_, mime, text))) => {
-            server.access.check_host(&request.headers)?;
+            server.auth.check_host(&request.headers)?;
             Ok((COMMON_HEADERS, [(header::CONTENT_TYPE, *mime)], *text).into_response())
         }
     }
@@ -129,7 +129,7 @@ struct PageStream {
 /// Streams an event after each poll of the store. An event has the view only if it has changed.
 fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejection> {
     let peer = peer(request);
-    server.access.check_data(peer, &request.headers)?;
+    server.auth.check_data(peer, &request.headers)?;
     let query = |key| query_param(&request.uri, key);
     let view = match query("lock") {
         Some(name) => {
@@ -218,9 +218,9 @@ impl PageStream {
 
 async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Rejection> {
     let peer = peer(request);
-    server.access.check_data(peer, &request.headers)?;
+    server.auth.check_data(peer, &request.headers)?;
     peer.disable_timeout();
-    let mut cache = server.findings.lock().await;
+    let mut cache = server.cached_findings.lock().await;
     let text = match &*cache {
         Some((at, text)) if at.elapsed() < FINDINGS_TTL => text.clone(),
         _ => {
@@ -255,14 +255,14 @@ impl ServerState {
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
         findings.retain(|finding| finding.severity > Severity::Ok);
-        let (title, allows_release) = (self.store.title(), self.access.allows_release);
+        let (title, allows_release) = (self.store.title(), self.auth.allows_release);
         DoctorReport { title, allows_release, findings, error }
     }
 }
 
 /// Force-releases a lock and writes the audit log. With `now`, it can be granted again at once.
 async fn release(server: &ServerState, request: &Parts) -> Result<Response, Rejection> {
-    server.access.check_release(&request.headers)?;
+    server.auth.check_release(&request.headers)?;
     let query = |key| query_param(&request.uri, key).unwrap_or_default();
     let (name, person, now) = (query("name"), query("by"), query("now") == "true");
     let person = person.trim();

@@ -34,10 +34,10 @@ pub(super) async fn read_clock(
 ) -> Result<Option<ClockReading>, Error> {
     let mut best: Option<ClockReading> = None;
     for _ in 0..3 {
-        let (sent, wall_us) = (server.world.now(), server.world.wall_micros().into());
+        let (sent, wall_us) = (server.runtime.now(), server.runtime.wall_micros().into());
         let reply = server.request_on(conn, vec![cmd(["TIME"])]).await?.remove(0);
         let Some(server_us) = parse_time(&reply) else { return Ok(None) };
-        let reading = ClockReading { sent, received: server.world.now(), wall_us, server_us };
+        let reading = ClockReading { sent, received: server.runtime.now(), wall_us, server_us };
         best = best.filter(|best| best.round_trip() <= reading.round_trip()).or(Some(reading));
     }
     Ok(best)

@@ -74,7 +74,7 @@ pub(super) async fn run_checks(server: &Server) -> Result<Vec<Finding>, Error> {
 }
 
 async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
-    let start = server.world.now();
+    let start = server.runtime.now();
     let (mut scan, mut cursor) = (KeyScan::default(), "0".to_owned());
     let pattern = format!("{}*", escape_glob(server.space().prefix()));
     loop {
@@ -88,7 +88,7 @@ async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
         if cursor == "0" {
             return Ok(Some(scan));
         }
-        if scan.total >= SCAN_LIMIT.0 || server.world.now().since(start) >= SCAN_LIMIT.1 {
+        if scan.total >= SCAN_LIMIT.0 || server.runtime.now().since(start) >= SCAN_LIMIT.1 {
             let reason = if scan.total >= SCAN_LIMIT.0 {
                 "the scan reached its limit"
             } else {

@@ -30,27 +30,27 @@ const MIN_CLOCK_SAMPLE_PERIOD: Duration = Duration::from_millis(300);
 /// The server cannot be reached, rejects the credentials, or stops responding.
 pub(crate) async fn diagnose(
     url: &str,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let result = match Url::parse(url).scheme() {
-        Some(Scheme::RedisSentinel) => topology::check_sentinel(url, world, read_only).await,
-        Some(Scheme::RedisCluster) => topology::check_cluster(url, world, read_only).await,
-        _ => check_standalone(url, world, read_only).await,
+        Some(Scheme::RedisSentinel) => topology::check_sentinel(url, runtime, read_only).await,
+        Some(Scheme::RedisCluster) => topology::check_cluster(url, runtime, read_only).await,
+        _ => check_standalone(url, runtime, read_only).await,
     };
     result.map_err(|error| error.with_engine(NAME))
 }
 
 async fn check_standalone(
     url: &str,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     check_server(
         Target { read_only, ..Target::parse(url, &RedisOptions::new())? },
         unique_name(),
         url,
-        world,
+        runtime,
     )
     .await
 }
@@ -60,10 +60,10 @@ async fn check_server(
     target: Target,
     name: ResourceName,
     url: &str,
-    world: &Runtime,
+    runtime: &Runtime,
 ) -> Result<Vec<Finding>, Error> {
     let read_only = target.read_only;
-    let server = Server::connect(target, name, url, world).await?;
+    let server = Server::connect(target, name, url, runtime).await?;
     if read_only {
         return read_only_checks(&server).await;
     }
@@ -89,7 +89,7 @@ async fn read_only_checks(server: &Server) -> Result<Vec<Finding>, Error> {
 }
 
 async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
-    let start = server.world.now();
+    let start = server.runtime.now();
     let conn = server.connection();
     let mut readings = Vec::from_iter(clock::read_clock(server, conn).await?);
     let replica_clocks = match readings.first() {
@@ -102,7 +102,7 @@ async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
     let denials = permissions::probe_all(server, &replies).await?;
     let keys = keys::run_checks(server).await?;
     let slow = network::check_slowlog(server).await?;
-    server.world.sleep_until(start + MIN_CLOCK_SAMPLE_PERIOD).await;
+    server.runtime.sleep_until(start + MIN_CLOCK_SAMPLE_PERIOD).await;
     readings.extend(clock::read_clock(server, conn).await?);
     let counter = server.keys().counter;
     let counter = server.request_all(vec![cmd(["GET", &counter]), cmd(["PTTL", &counter])]).await?;

@@ -32,13 +32,13 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
     let id = "redis.latency";
     let (mut pings, mut cycles) = (Samples::new(PING_LIMIT), Samples::new(CYCLE_LIMIT));
     while pings.wants_more(server) {
-        let start = server.world.now();
+        let start = server.runtime.now();
         // Any reply completes a round trip, even an error.
         server.request(cmd(["PING"])).await?;
         pings.add(server, start);
     }
     while cycles.wants_more(server) {
-        let start = server.world.now();
+        let start = server.runtime.now();
         if !claim_and_release(server).await? {
             break;
         }
@@ -82,13 +82,13 @@ impl Samples {
     }
 
     fn wants_more(&mut self, server: &Server) -> bool {
-        let now = server.world.now();
+        let now = server.runtime.now();
         let start = *self.start.get_or_insert(now);
         self.times.len() < self.max_count && now.since(start) <= self.limit
     }
 
     fn add(&mut self, server: &Server, start: Instant) {
-        let elapsed = server.world.now().since(start);
+        let elapsed = server.runtime.now().since(start);
         self.times
             .push(Duration::from_micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)));
     }
@@ -189,7 +189,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
     let channel = server.space().channel(server.client);
     let subscribed =
         server.request_on(&subscriber, vec![cmd(["SUBSCRIBE", &channel])]).await?.remove(0);
-    let start = server.world.now();
+    let start = server.runtime.now();
     let published = server.request(cmd(["PUBLISH", &channel, "doctor"])).await?;
     let rejected = |command| {
         Finding::note(
@@ -216,7 +216,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
             .means(format!("{POLLING_IMPACT}; `release --force --now` fails for a mutex, and `release --force` takes until the holder's next renewal"))
             .remedy("# if the server wants channel and keys in one slot, as ElastiCache Serverless does: stop all clients, then add ?prefix={leasehold}: to the URL, and ~{leasehold}:* &{leasehold}:* to an ACL")
     } else if Runtime::timeout(Duration::from_secs(2), messages.recv()).await.is_some() {
-        let elapsed = server.world.now().since(start);
+        let elapsed = server.runtime.now().since(start);
         Finding::ok(
             id,
             "pushes arrive",
@@ -251,7 +251,7 @@ pub(super) async fn check_slowlog(server: &Server) -> Result<Option<Finding>, Er
     if matches!(reply, Reply::Error(..)) {
         return Ok(None);
     }
-    let now = server.world.wall_micros() / 1_000_000;
+    let now = server.runtime.wall_micros() / 1_000_000;
     let recent = as_list(&reply).iter().filter_map(|entry| parse_slow_entry(entry, now)).max();
     Ok(Some(match recent {
         Some((us, name)) if us >= 100_000 => {

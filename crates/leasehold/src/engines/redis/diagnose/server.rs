@@ -42,7 +42,7 @@ pub(super) struct Server {
     /// The URL from the user; it may hold a password.
     pub(super) url: String,
     target: Target,
-    pub(super) world: Runtime,
+    pub(super) runtime: Runtime,
     connection: Arc<Connection>,
     /// The reply to `INFO`; empty if the server rejects it.
     info: HashMap<String, String>,
@@ -101,14 +101,14 @@ impl Server {
         target: Target,
         name: ResourceName,
         url: &str,
-        world: &Runtime,
+        runtime: &Runtime,
     ) -> Result<Server, Error> {
-        let (connection, hello) = open(&target, world, Arc::new(|_| {})).await?;
+        let (connection, hello) = open(&target, runtime, Arc::new(|_| {})).await?;
         let mut server = Server {
             url: url.into(),
             user: target.user.clone().unwrap_or_else(|| "default".into()),
             target,
-            world: world.clone(),
+            runtime: runtime.clone(),
             connection,
             info: HashMap::new(),
             config: HashMap::new(),
@@ -156,7 +156,7 @@ impl Server {
         &self,
         on_push: OnPush,
     ) -> Result<(Arc<Connection>, bool), Error> {
-        let (connection, hello) = open(&self.target, &self.world, on_push).await?;
+        let (connection, hello) = open(&self.target, &self.runtime, on_push).await?;
         Ok((connection, hello.is_some()))
     }
 
@@ -171,7 +171,7 @@ impl Server {
     ) -> Result<Arc<Connection>, Error> {
         let address = self.target.address.with_host(host.to_owned(), port);
         let target = Target { address, ..self.target.clone() };
-        Ok(open(&target, &self.world, Arc::new(|_| {})).await?.0)
+        Ok(open(&target, &self.runtime, Arc::new(|_| {})).await?.0)
     }
 
     /// The connection of [`Server::request`].
@@ -199,7 +199,7 @@ impl Server {
         commands: Vec<Cmd>,
     ) -> Result<Vec<Reply>, Error> {
         let to_error = |error: CommandError| error.into_error(self.space());
-        let deadline = self.world.now() + REPLY_TIMEOUT;
+        let deadline = self.runtime.now() + REPLY_TIMEOUT;
         let values = with_timeout(&self.target, connection.request(&commands, deadline)).await?;
         let replies: Vec<Reply> =
             values.map_err(|error| to_error(error.into()))?.into_iter().map(to_reply).collect();
@@ -294,13 +294,13 @@ impl Server {
 
 async fn open(
     target: &Target,
-    world: &Runtime,
+    runtime: &Runtime,
     on_push: OnPush,
 ) -> Result<(Arc<Connection>, Option<Reply>), Error> {
-    let watch = DeadlineWatch::new(world.clone());
-    let deadline = world.now() + dial::MAX_CONNECT_DURATION;
+    let watch = DeadlineWatch::new(runtime.clone());
+    let deadline = runtime.now() + dial::MAX_CONNECT_DURATION;
     let opening = handshake::open_authenticated(target, &watch, on_push, deadline);
-    dial::with_stall_timeout(world, REPLY_TIMEOUT, opening)
+    dial::with_stall_timeout(runtime, REPLY_TIMEOUT, opening)
         .await
         .ok_or_else(|| timeout_error(target))?
 }

@@ -14,12 +14,12 @@ use std::sync::Arc;
 /// Checks that the Sentinels agree on the primary, and then checks the primary.
 pub(super) async fn check_sentinel(
     url: &str,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url, &RedisOptions::new())?;
     let Address::Sentinel(sentinels) = &target.address else { return Ok(Vec::new()) };
-    let watch = DeadlineWatch::new(world.clone());
+    let watch = DeadlineWatch::new(runtime.clone());
     let primary = sentinels.find_primary(&watch).await?;
     let (id, majority) = ("sentinel.answer", format!("{primary:?}"));
     let mut findings = Vec::new();
@@ -44,7 +44,7 @@ pub(super) async fn check_sentinel(
         });
     }
     findings.extend(
-        check_server(Target { address: primary, read_only, ..target }, unique_name(), url, world)
+        check_server(Target { address: primary, read_only, ..target }, unique_name(), url, runtime)
             .await?,
     );
     Ok(findings)
@@ -53,15 +53,18 @@ pub(super) async fn check_sentinel(
 /// Checks each primary of a Cluster.
 pub(super) async fn check_cluster(
     url: &str,
-    world: &Runtime,
+    runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let seeds = Cluster::parse_url(url, &RedisOptions::new())?;
-    let space = seeds[0].space.clone();
+    let key_space = seeds[0].space.clone();
     let (client, about) = (Runtime::unique_id(), ClientInfo::this_process(None));
-    let context = Context { world: world.clone(), client, about, events: EventSender::new(|_| {}) };
-    let cluster =
-        Cluster::new(seeds, NodeEventInbox::default().client_context(&space, &context, |_| false));
+    let context =
+        Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
+    let cluster = Cluster::new(
+        seeds,
+        NodeEventInbox::default().client_context(&key_space, &context, |_| false),
+    );
     cluster.connect().await?;
     let (nodes, missing) = (cluster.primaries(), cluster.missing_slots());
     let id = "cluster.slots";
@@ -76,10 +79,10 @@ pub(super) async fn check_cluster(
         let address = format!("{:?}", node.target.address);
         // The test lock must be in a slot of this node.
         let name = std::iter::repeat_with(unique_name).take(200_000).find(|name| {
-            cluster.owner(space.slot_of(name)).is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
+            cluster.owner(key_space.slot_of(name)).is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
         });
         let Some(name) = name else { continue };
-        match check_server(Target { read_only, ..node.target.clone() }, name, url, world).await {
+        match check_server(Target { read_only, ..node.target.clone() }, name, url, runtime).await {
             Ok(results) => findings.extend(results.into_iter().map(|finding| Finding {
                 title: format!("{address}: {}", finding.title),
                 ..finding

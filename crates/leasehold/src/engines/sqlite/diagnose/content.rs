@@ -17,7 +17,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs all content checks, or none if the file does not exist yet.
-pub(super) fn check_all(path: &Path, world: &Runtime) -> Vec<Finding> {
+pub(super) fn check_all(path: &Path, runtime: &Runtime) -> Vec<Finding> {
     let Ok(path) = crate::runtime::system::files::canonical(path) else { return Vec::new() };
     // Opening anything but a regular file, such as a pipe, could wait forever.
     if !path.is_file() {
@@ -27,8 +27,8 @@ pub(super) fn check_all(path: &Path, world: &Runtime) -> Vec<Finding> {
     let mut findings = vec![schema];
     if is_ours {
         findings.push(check_wal(&path));
-        findings.push(check_integrity(&path, world));
-        findings.extend(check_transaction(&path, world));
+        findings.push(check_integrity(&path, runtime));
+        findings.extend(check_transaction(&path, runtime));
     }
     findings
 }
@@ -120,15 +120,15 @@ fn check_wal(path: &Path) -> Finding {
 }
 
 /// Checks every page, with a timeout. Changes nothing.
-fn check_integrity(path: &Path, world: &Runtime) -> Finding {
+fn check_integrity(path: &Path, runtime: &Runtime) -> Finding {
     let id = "sqlite.integrity";
-    let started = world.now();
+    let started = runtime.now();
     let backup = quoted(&with_suffix(path, ".damaged"));
     let move_away =
         format!("mv {} {backup}    # once it is not in use: a new one is created", quoted(path));
     match quick_check(path) {
         Ok(lines) if lines == ["ok"] => {
-            Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", whole_micros(world.now().since(started))))
+            Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", whole_micros(runtime.now().since(started))))
         }
         Ok(lines) => Finding::danger(id, "the lock database is damaged", lines.join("; "))
             .means("two may hold the lock: holds may be missing, and the token counter may be older than it was")
@@ -198,18 +198,18 @@ fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
 }
 
 /// Begins a transaction, and rolls it back. Skipped where no other process can delay it.
-fn check_transaction(path: &Path, world: &Runtime) -> Option<Finding> {
+fn check_transaction(path: &Path, runtime: &Runtime) -> Option<Finding> {
     let id = "sqlite.transaction";
     if !with_suffix(path, "-wal").exists() {
         return None;
     }
-    let started = world.now();
+    let started = runtime.now();
     let result = open(path, false).and_then(|db| db.execute_batch("BEGIN IMMEDIATE; ROLLBACK"));
     let Err(error) = result else {
         return Some(Finding::ok(
             id,
             "a transaction can begin",
-            format!("after {:?}", whole_micros(world.now().since(started))),
+            format!("after {:?}", whole_micros(runtime.now().since(started))),
         ));
     };
     Some(match error.sqlite_error_code() {

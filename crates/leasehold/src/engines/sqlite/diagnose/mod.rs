@@ -23,14 +23,14 @@ const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// `Config` for an invalid URL, `Permission` if the file cannot be inspected, `Unavailable` if its
 /// file system does not respond, `Unsupported` if this host cannot have such locks.
-pub(crate) async fn diagnose(url: &str, world: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
     let path = config.path.display().to_string();
-    let (url, world) = (url.to_owned(), world.clone());
+    let (url, runtime) = (url.to_owned(), runtime.clone());
     let checked = run_with_timeout(DIAGNOSE_TIMEOUT, move || {
         boot_id().map_err(unknown_boot_error)?;
         let mut findings = files::check_all(&config, &url)?;
-        findings.extend(content::check_all(&config.path, &world));
+        findings.extend(content::check_all(&config.path, &runtime));
         Ok(findings)
     });
     let timeout_error = || {

@@ -20,7 +20,7 @@ pub type Rejection = (StatusCode, String);
 
 /// The access rules for the dashboard, its data and its actions.
 #[derive(Debug)]
-pub struct Access {
+pub struct AuthPolicy {
     /// The accepted host names, in lower case.
     hosts: Vec<String>,
     token: Option<String>,
@@ -28,16 +28,16 @@ pub struct Access {
     pub allows_release: bool,
 }
 
-impl Access {
+impl AuthPolicy {
     /// Reads the rules from the options.
     ///
     /// # Errors
     /// Bad usage, if the token file does not contain a valid token.
-    pub fn new(args: &Serve) -> Result<Access, Fault> {
+    pub fn new(args: &Serve) -> Result<AuthPolicy, Fault> {
         let hostname = leasehold::ClientInfo::this_process(None).host;
         let names = [strip_port(&args.listen).to_owned(), hostname];
         let hosts = args.page_host.iter().chain(&names).filter(|name| !name.is_empty());
-        Ok(Access {
+        Ok(AuthPolicy {
             hosts: hosts.map(|name| normalize_host(name)).collect(),
             token: args.token_file.as_deref().map(read_token).transpose()?,
             allows_release: args.allow_release,
@@ -193,8 +193,8 @@ mod tests {
         }
     }
 
-    fn access(token: Option<&str>, allows_release: bool) -> Access {
-        Access {
+    fn access(token: Option<&str>, allows_release: bool) -> AuthPolicy {
+        AuthPolicy {
             hosts: vec!["locks.example".into()],
             token: token.map(String::from),
             allows_release,
