@@ -2,7 +2,7 @@
 
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::{redis, zookeeper};
-use crate::runtime::World;
+use crate::runtime::Runtime;
 use crate::urls::destination;
 use std::sync::OnceLock;
 
@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 pub fn url(url: &str) {
     static CONTEXT: OnceLock<Context> = OnceLock::new();
     let context = CONTEXT.get_or_init(|| Context {
-        runtime: World::with_thread("fuzzing").expect("a thread can be spawned"),
+        runtime: Runtime::with_thread("fuzzing").expect("a thread can be spawned"),
         client: 1,
         about: ClientInfo::this_process(None),
         events: EventSender::new(|_| {}),

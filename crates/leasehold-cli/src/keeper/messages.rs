@@ -2,7 +2,7 @@
 //!
 //! The JSON names are fixed, because the binary may be replaced while `run` is running.
 
-use super::rules::KillTimes;
+use super::kill_rules::KillTimes;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

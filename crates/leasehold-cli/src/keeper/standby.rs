@@ -2,7 +2,7 @@
 //!
 //! The keeper does this once the command runs, but it starts only after the last grant.
 
-use super::abandoned;
+use super::abandoned_holds;
 use super::messages::HeldLock;
 use crate::os::child_process::{self, ProcessLink};
 use crate::os::{json_lines, signals};
@@ -60,7 +60,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
     // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
     let holds = std::iter::from_fn(|| json_lines::decode_next::<HeldLock>(&mut received));
     let holds: Vec<_> = holds.map(|hold| HeldLock { delay_ms: 0, ..hold }).collect();
-    abandoned::release(&holds, false, crate::os::now());
+    abandoned_holds::release(&holds, false, crate::os::now());
     ExitCode::SUCCESS
 }
 

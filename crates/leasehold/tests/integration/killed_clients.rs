@@ -14,7 +14,7 @@ const JOB_VAR: &str = "LEASEHOLD_TEST_DEATH";
 const TTL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The documented allowance for scheduling delays, and an extra one for a busy machine.
-const MARGIN: Duration = Duration::from_millis(250);
+const RECOVERY_MARGIN: Duration = Duration::from_millis(250);
 const BUSY_MARGIN: Duration = Duration::from_millis(1_500);
 
 #[test]
@@ -121,7 +121,7 @@ fn check_holder_recovery(url: &str) {
     let mut delays: Vec<Duration> = threads.into_iter().map(|it| it.join().unwrap()).collect();
     delays.sort_unstable();
     println!("recovery times: {delays:?}");
-    let limit = TTL + HEARTBEAT_INTERVAL + MARGIN;
+    let limit = TTL + HEARTBEAT_INTERVAL + RECOVERY_MARGIN;
     assert!(delays[delays.len() / 2] <= limit, "the median of {delays:?}");
     assert!(delays.iter().all(|delay| *delay <= limit + BUSY_MARGIN), "{delays:?}");
 }
@@ -173,7 +173,7 @@ fn check_waiter_recovery(url: &str, count_requests: impl Fn() -> u64) {
         let (guard, granted_at) = waiting.await.unwrap();
         let (requests, delay) = (count_requests() - before, granted_at - start);
         println!("behind a dead waiter: {delay:?}, {requests} requests");
-        assert!(delay <= HEARTBEAT_INTERVAL * 3 + MARGIN + BUSY_MARGIN, "{delay:?}");
+        assert!(delay <= HEARTBEAT_INTERVAL * 3 + RECOVERY_MARGIN + BUSY_MARGIN, "{delay:?}");
         // Heartbeats, registry writes, and requests while the dead waiter expires.
         assert!(requests <= 40, "{requests} requests in {delay:?}");
         guard.release().await.unwrap();

@@ -57,8 +57,8 @@ impl ClientPool {
         // Processes in some containers are invisible to the agent: use the id that they report.
         let peer_pid = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (program, label) = (hello.program.clone(), hello.label.clone());
-        let credentials = hello.credentials.clone();
-        Ok(ClientKey { store, pid: peer_pid.or(hello.pid), program, label, credentials })
+        let credentials_id = hello.credentials.clone();
+        Ok(ClientKey { store, pid: peer_pid.or(hello.pid), program, label, credentials_id })
     }
 
     /// Returns true if neither the client nor the agent's options or environment specify a store.

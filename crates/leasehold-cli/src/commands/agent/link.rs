@@ -28,7 +28,7 @@ pub struct ClientKey {
     /// The label that `leasehold list` shows.
     pub label: Option<String>,
     /// The id under which the process supplies credentials, if any.
-    pub credentials: Option<String>,
+    pub credentials_id: Option<String>,
 }
 
 /// A library client that has connected. It reconnects by itself.
@@ -88,7 +88,7 @@ impl StoreLink {
     /// `Config` if the process's `hello` did not announce credentials.
     pub fn credentials(&self) -> Result<&SuppliedCredentials, Error> {
         let unannounced = || Error::config("this request needs the field credentials in hello");
-        self.key.credentials.as_ref().map(|_| &*self.credentials).ok_or_else(unannounced)
+        self.key.credentials_id.as_ref().map(|_| &*self.credentials).ok_or_else(unannounced)
     }
 
     /// Returns the client if it is connected.
@@ -136,10 +136,10 @@ impl StoreLink {
     }
 
     async fn run_attempt(self: Rc<StoreLink>) {
-        let ClientKey { store, pid, program, label, credentials } = &self.key;
+        let ClientKey { store, pid, program, label, credentials_id } = &self.key;
         let builder = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
         let (builder, mismatches) = MismatchQueue::attach(builder);
-        let result = if credentials.is_some() {
+        let result = if credentials_id.is_some() {
             let supplied = Arc::clone(&self.credentials);
             store.connect_ignoring_url_file(builder.credentials(move || supplied.current())).await
         } else {

@@ -19,9 +19,9 @@ mod signal_target;
 mod terminal;
 pub mod tree;
 
-use crate::keeper::abandoned;
+use crate::keeper::abandoned_holds;
+use crate::keeper::kill_rules::{TreeAction, TreeRules};
 use crate::keeper::messages::{CommandOutcome, HeldLock, KeeperEvent, KeeperRequest, KeeperSetup};
-use crate::keeper::rules::{TreeAction, TreeRules};
 use crate::os::signals::{self, SignalFile};
 use crate::os::{self, PollTimer, child_process, json_lines, now};
 use leasehold::Instant;
@@ -206,7 +206,7 @@ impl Keeper {
         // `leasehold` may have been killed while the last processes exited.
         self.receive();
         if self.rules.may_release(now(), tree_is_empty) {
-            abandoned::release(&self.holds, self.has_completed_job, self.rules.deadline());
+            abandoned_holds::release(&self.holds, self.has_completed_job, self.rules.deadline());
         }
     }
 

@@ -13,9 +13,9 @@
 pub mod handle;
 pub mod tree;
 
-use crate::keeper::abandoned;
+use crate::keeper::abandoned_holds;
+use crate::keeper::kill_rules::{TreeAction, TreeRules};
 use crate::keeper::messages::{CommandOutcome, KeeperEvent, KeeperRequest, KeeperSetup};
-use crate::keeper::rules::{TreeAction, TreeRules};
 use crate::os::child_process::{self, ProcessLink};
 use crate::os::command::build_command;
 use crate::os::job::JobObject;
@@ -180,7 +180,7 @@ impl Keeper {
         // `leasehold` may have been killed while the last processes exited.
         self.receive(Duration::ZERO);
         if self.rules.may_release(now(), tree_is_empty) {
-            abandoned::release(&self.setup.holds, self.is_done, self.rules.deadline());
+            abandoned_holds::release(&self.setup.holds, self.is_done, self.rules.deadline());
         }
     }
 

@@ -1,7 +1,7 @@
 //! The plan of a run, which `run` and `elect` build from their arguments.
 
 use crate::args::options::{Share, StoreOptions};
-use crate::keeper::rules::KillTimes;
+use crate::keeper::kill_rules::KillTimes;
 use crate::lease::acquire::LockRequest;
 use crate::output::fault::Fault;
 use leasehold::ResourceName;

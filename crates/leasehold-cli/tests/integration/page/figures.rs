@@ -93,7 +93,7 @@ fn holds_between_polls_are_counted_and_timed_by_client() {
 }
 
 #[test]
-fn after_a_restart_all_kept_holds_are_shown_and_the_history_is_complete_only_since_then() {
+fn history_is_kept_but_complete_only_since_restart() {
     let env = TestEnv::new();
     let to = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64 - 1000;
     let bar =

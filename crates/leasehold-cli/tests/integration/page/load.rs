@@ -88,7 +88,7 @@ fn deadlock_of_partly_granted_run_is_detected() {
 }
 
 #[test]
-fn a_nested_run_blocks_a_script_that_waits_for_it_but_not_from_the_background() {
+fn only_foreground_nested_run_blocks_its_script() {
     let env = TestEnv::new();
     let serve = env.serve(&[]);
     let holder = env.start("holder", &["run", "back", "front", "--", "sleep", "300"]);

@@ -245,7 +245,7 @@ fn a_free_durable_lock_is_never_reported_as_busy() {
 }
 
 #[test]
-fn a_durable_waiter_reports_lagging_replicas_and_blocks_no_other_client() {
+fn durable_waiter_reports_lag_and_blocks_no_other_client() {
     for kind in [LockKind::Mutex, LockKind::Write] {
         let mut scene = Scene::new(StoreKind::Sentinel, MS);
         let options = LockOptions { is_durable: true, ..LockOptions::default() };

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lease_of_a_claim_that_was_granted_twice_is_that_of_its_live_hold() {
+    fn claim_granted_twice_has_lease_of_its_live_hold() {
         let claim = ClaimId::new(1, 1);
         let expired = format!("h {claim} 1 16 0 0 8000000 l 0");
         let live = format!("h {claim} 1 32 0 9000000 8000000 l 0");
