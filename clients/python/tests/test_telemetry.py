@@ -18,7 +18,7 @@ import redis
 from opentelemetry import trace
 from opentelemetry.exporter.prometheus import PrometheusMetricReader
 from opentelemetry.sdk.metrics import MeterProvider
-from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from prometheus_client import REGISTRY, generate_latest
@@ -338,9 +338,79 @@ def test_no_block_begins_if_its_lock_is_lost_while_a_listener_blocks(
     with pytest.raises(Lost), locks.resume(ticket):
         pytest.fail("the block has begun")
 
+    eventually(lambda: backend.metrics()["held"] == 0)
     assert backend.values("leasehold.hold")[-1] == "lost"
-    assert (backend.metrics()["waiting"], backend.metrics()["held"]) == (0, 0)
+    assert backend.metrics()["waiting"] == 0
     assert trace.get_current_span() is trace.INVALID_SPAN
+
+
+@pytest.mark.parametrize("style", ["with", "async with"])
+def test_a_listener_that_blocks_at_a_loss_delays_no_other_loss(
+    locks: Locks, name: str, listener: Any, style: str
+) -> None:
+    names = [f"{name}:{index}" for index in range(20)]  # some share a connection
+    lost: list[Lost] = []
+    all_lost, waits = threading.Event(), []
+    listener.on_ended = lambda _attempt: waits.append(all_lost.wait(LIMIT))
+
+    def on_lost(error: Lost) -> None:
+        lost.append(error)
+        if len(lost) == len(names):
+            all_lost.set()
+
+    def revoke_all() -> None:
+        for each in names:
+            locks.revoke(each)
+        all_lost.wait(LIMIT)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            for each in names:
+                lock = locks.lock(each, ttl=2, on_lost=on_lost)
+                await lock.acquire_async()
+                stack.push_async_callback(lock.release_async)
+            await asyncio.to_thread(revoke_all)
+
+    with pytest.raises(Lost), ExitStack() as stack:
+        if style == "with":
+            for each in names:
+                stack.enter_context(locks.lock(each, ttl=2, on_lost=on_lost))
+            revoke_all()
+        else:
+            asyncio.run(main())
+
+    assert waits == [True] * len(names)
+
+
+@pytest.mark.parametrize("timeout", [0, 0.3])
+def test_a_grant_that_expires_in_a_listener_is_not_requested_after_the_timeout(
+    backend: Backend, locks: Locks, name: str, listener: Any, timeout: float
+) -> None:
+    with locks.lock(name):
+        pass  # starts the agent
+    listener.on_acquired = lambda _attempt: time.sleep(0.4)
+
+    with pytest.raises(Lost), locks.lock(name, max_hold=0.3, timeout=timeout):
+        pytest.fail("the block has begun")
+
+    assert backend.values("leasehold.hold") == ["released", "lost"]
+
+
+@pytest.mark.parametrize("target", ["leasehold.acquire", "leasehold.hold"])
+def test_an_interrupted_export_leaves_the_gauges_right(
+    backend: Backend, locks: Locks, name: str, caplog: pytest.LogCaptureFixture, target: str
+) -> None:
+    class Interrupted(SpanProcessor):
+        def on_end(self, span: ReadableSpan) -> None:
+            if span.name == target:
+                raise KeyboardInterrupt
+
+    backend.tracers.add_span_processor(Interrupted())
+    with pytest.raises(KeyboardInterrupt), locks.lock(name):
+        pass
+
+    assert (backend.metrics()["waiting"], backend.metrics()["held"]) == (0, 0)
+    assert not caplog.records
 
 
 def test_the_lock_for_redis_py_is_reported(backend: Backend, url: str, name: str) -> None:

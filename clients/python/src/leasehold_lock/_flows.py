@@ -62,13 +62,16 @@ class Acquisition:
         return self._run_reported() if listeners else self._run()
 
     def _run_reported(self) -> Flow[Hold | None]:
-        """Begin a new attempt whenever a grant is lost while a listener blocks."""
+        """Begin a new attempt if a grant is lost while a listener blocks, until the timeout."""
         request = self._request
         while True:
             report = Report(request)
             hold = yield from self._attempt(report)
             if hold is None or is_recent(hold, report.granted) or (yield from self._is_fresh(hold)):
                 return hold
+            yield from report.flush()
+            if now() >= self._until:
+                raise hold.error()
             self._shorten_wait()
 
     def _attempt(self, report: Report) -> Flow[Hold | None]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Generator
 from typing import Literal
 
 from . import _errors as errors
@@ -37,8 +38,8 @@ class LockListener:
     """Observes all locks of this process. Override some methods, and call `add_listener`.
 
     Each attempt ends in `on_acquired` or `on_failed`, and each hold in `on_ended`. Re-entering a
-    lock causes no event. The methods must return quickly, since they may run on the thread or event
-    loop that reports losses. Their exceptions are logged.
+    lock causes no event. The methods must return quickly, since they run in the caller's thread or
+    event loop. Only a loss is reported in a thread of its own. Their exceptions are logged.
     """
 
     def on_attempt(self, attempt: Attempt) -> None:
@@ -86,6 +87,9 @@ _CAUSES = (
 
 class Report:
     """Reports one attempt to the listeners that were registered when it began."""
+
+    _thread: threading.Thread | None = None
+    """The thread that reports the loss."""
 
     def __init__(self, request: Message) -> None:
         self._listeners = tuple(listeners)
@@ -142,7 +146,27 @@ class Report:
             attempt.outcome = "released"
             if ending and answer.get("for_ms") and not answer.get("warnings"):
                 attempt.release_time = now() - ending.sent
-        self._emit("on_ended")
+        if loss:
+            self._emit_loss()
+        else:
+            self._emit("on_ended")
+
+    def _emit_loss(self) -> None:
+        """Keep the listeners off this thread, which may have other losses to find and announce."""
+        # Not a daemon, so that the event is delivered before the process exits.
+        self._thread = threading.Thread(
+            target=self._emit, args=("on_ended",), name="leasehold-listener", daemon=False
+        )
+        try:
+            self._thread.start()
+        except RuntimeError:  # the interpreter is exiting, or has no thread left
+            self._emit("on_ended")
+
+    def flush(self) -> Generator[float, None, None]:
+        """Wait, as a flow, until the listeners have seen the loss, if any."""
+        thread = self._thread
+        while thread and thread.is_alive() and thread is not threading.current_thread():
+            yield 0.005
 
     def _describe(self, message: Message) -> None:
         if "ticket" in message:
@@ -155,8 +179,13 @@ class Report:
             attempt.kind = "semaphore" if "permits" in message else "mutex"
 
     def _emit(self, event: str) -> None:
-        for listener in self._listeners:
-            _call(listener, event, self._attempt)
+        remaining = iter(self._listeners)
+        try:
+            for listener in remaining:
+                _call(listener, event, self._attempt)
+        finally:
+            for listener in remaining:  # after an interrupt
+                _call(listener, event, self._attempt)
 
 
 def _call(target: object, method: str, *arguments: object) -> object:

@@ -109,8 +109,10 @@ class _Spans(LockListener):
     def on_acquired(self, attempt: Attempt) -> None:
         caller, wait = self._open.pop(attempt)
         wait.set_attributes(_attributes(attempt))
-        _end(wait, attempt, error=None)
-        self._start("leasehold.hold", attempt, caller)
+        try:
+            _end(wait, attempt, error=None)
+        finally:  # an export may be interrupted
+            self._start("leasehold.hold", attempt, caller)
 
     def on_failed(self, attempt: Attempt) -> None:
         _, wait = self._open.pop(attempt)
