@@ -56,7 +56,7 @@ func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*H
 	return a.take(ctx)
 }
 
-// takeReported begins a new attempt whenever a grant is lost while the listener blocks.
+// takeReported begins a new attempt if a grant is lost while the listener blocks, until the timeout.
 func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
 	for {
 		hold, err := a.client.reported(ctx, &a.request, a.timeout == 0, func() (*Hold, error) { return a.take(ctx) })
@@ -68,7 +68,10 @@ func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
 		}
 		a.release(hold)
 		loss := hold.Release() // waits for OnEnded
-		if a.stale++; a.stale >= mostStale {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		if a.stale++; a.stale >= mostStale || now() >= a.until {
 			return nil, loss
 		}
 	}

@@ -271,6 +271,46 @@ func TestAGrantThatIsLostWhileTheListenerBlocksDoesNotReachTheCaller(t *testing.
 	b.wantMetrics(map[string]float64{"attempts_total": 3, "grants_total": 3, "waiting": 0, "held": 0})
 }
 
+func TestAGrantThatExpiresInTheListenerIsNotRequestedAfterTheTimeout(t *testing.T) {
+	slow := &slowProcessor{}
+	b := newBackend(t, metric.NewManualReader(), slow)
+	ok(t, b.Ping(t.Context()))
+
+	for _, timeout := range []time.Duration{0, 300 * time.Millisecond} {
+		slow.blockOnce(func() { time.Sleep(400 * time.Millisecond) })
+		_, err := b.Lock(t.Context(), timeout.String(), leasehold.WithMaxHold(300*time.Millisecond), leasehold.WithTimeout(timeout))
+		wantError(t, err, leasehold.ErrLost)
+	}
+
+	b.wantMetrics(map[string]float64{"attempts_total": 2, "waiting": 0, "held": 0})
+}
+
+func TestAListenerThatBlocksAtALossDelaysNoOtherLoss(t *testing.T) {
+	slow := &slowProcessor{}
+	b := newBackend(t, metric.NewManualReader(), slow)
+	first, err := b.Lock(t.Context(), "first", leasehold.WithTTL(2*time.Second))
+	ok(t, err)
+	second, err := b.Lock(t.Context(), "second", leasehold.WithTTL(2*time.Second))
+	ok(t, err)
+
+	slow.blockOnce(func() {
+		if _, err := b.Revoke(t.Context(), "second"); err != nil {
+			t.Error(err)
+		}
+		select {
+		case <-second.Context().Done():
+		case <-time.After(30 * time.Second):
+			t.Error("the second loss waits for the listener")
+		}
+	})
+	_, err = b.Revoke(t.Context(), "first")
+	ok(t, err)
+	<-first.Context().Done()
+
+	wantError(t, first.Release(), leasehold.ErrLost)
+	wantError(t, second.Release(), leasehold.ErrLost)
+}
+
 // A brokenListener panics in each method that it does not have.
 type brokenListener struct{ leasehold.Listener }
 
