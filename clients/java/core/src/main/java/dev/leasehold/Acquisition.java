@@ -155,7 +155,7 @@ final class Acquisition {
       throw new IllegalArgumentException("interruptOnLoss() needs a blocking method; use onLost()");
     }
     Runnable handOver = () -> orAbort(future, () -> handOver(future, convert));
-    Runnable dispatch = () -> client.background.executeCallback(handOver);
+    Runnable dispatch = () -> client.background.execute(handOver);
     result.whenComplete((hold, error) -> orAbort(future, dispatch));
     orAbort(future, this::start);
     future.whenComplete(
@@ -174,19 +174,37 @@ final class Acquisition {
     }
   }
 
+  /** Calls the listeners in the pool: on the callback executor, they could delay a loss. */
   private <T> void handOver(CompletableFuture<T> future, Function<Optional<AgentHold>, T> convert) {
     if (result.isCancelled()) {
       return;
     }
+    Runnable completion;
     try {
       Optional<AgentHold> hold = result.join();
       if (!deliver(hold, null)) {
         new Acquisition(this).async(future, convert);
-      } else if (!future.complete(convert.apply(hold))) {
+        return;
+      }
+      completion = () -> complete(future, convert, hold);
+    } catch (CompletionException e) {
+      RuntimeException error = failed(Threads.unwrap(e));
+      completion = () -> future.completeExceptionally(error);
+    } catch (LockLostException e) {
+      completion = () -> future.completeExceptionally(e);
+    }
+    Runnable step = completion;
+    client.background.runCallback(() -> orAbort(future, step));
+  }
+
+  private static <T> void complete(
+      CompletableFuture<T> future,
+      Function<Optional<AgentHold>, T> convert,
+      Optional<AgentHold> hold) {
+    try {
+      if (!future.complete(convert.apply(hold))) {
         hold.ifPresent(AgentHold::discard);
       }
-    } catch (CompletionException e) {
-      future.completeExceptionally(failed(Threads.unwrap(e)));
     } catch (LockBusyException | LockLostException e) {
       future.completeExceptionally(e);
     }
@@ -387,7 +405,7 @@ final class Acquisition {
     AgentHold hold = outcome.get();
     if (!hold.reportTo(report)) {
       hold.abandon();
-      if (++staleGrants < MOST_STALE) {
+      if (++staleGrants < MOST_STALE && Clock.now() < until) {
         return false;
       }
       throw hold.lossException();

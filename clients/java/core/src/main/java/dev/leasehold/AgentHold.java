@@ -172,7 +172,6 @@ final class AgentHold implements Hold {
     }
     report = target;
     target.grant(this);
-    onReleased(target::released);
     whenLost(target::lost);
     return confirm();
   }
@@ -194,6 +193,14 @@ final class AgentHold implements Hold {
     if (known != null) {
       known.onEndAnswered(answer);
     }
+  }
+
+  private Outcome reportEnd(Outcome outcome) {
+    Report known = report;
+    if (known != null && outcome == Outcome.RELEASED) {
+      known.released();
+    }
+    return outcome;
   }
 
   void onReleased(Runnable callback) {
@@ -568,7 +575,7 @@ final class AgentHold implements Hold {
     if (answer.isError()) {
       connection.release(id, released -> {}); // no caller would get a late ticket
     }
-    finish(onDetachAnswer(answer));
+    finish(reportEnd(onDetachAnswer(answer)));
     if (answer.isError()) {
       throw answer.toException();
     }
@@ -610,14 +617,17 @@ final class AgentHold implements Hold {
 
   @Override
   public void release() {
-    finish(startRelease().join());
+    finish(reportEnd(startRelease().join()));
   }
 
   @Override
   public CompletableFuture<Void> releaseAsync() {
-    return startRelease()
-        .thenAcceptAsync(this::finish, connection.background::executeCallback)
-        .copy();
+    CompletableFuture<Outcome> outcome = startRelease();
+    if (report != null) {
+      // Not on the callback executor, where a listener could delay the loss of another hold.
+      outcome = outcome.thenApplyAsync(this::reportEnd, connection.background::execute);
+    }
+    return outcome.thenAcceptAsync(this::finish, connection.background::executeCallback).copy();
   }
 
   private CompletableFuture<Outcome> startRelease() {

@@ -182,6 +182,50 @@ class ScopeTest extends Fixture {
     until(() -> listener.ends.equals(List.of("lost", "lost", "lost")));
   }
 
+  @Test
+  void aGrantThatIsLostInAListenerIsNotRequestedAfterTheTimeout() {
+    SlowListener listener = new SlowListener();
+    locks.addListener(listener);
+    LockOptions noWait = DEFAULTS.timeout(Duration.ZERO);
+
+    listener.blocksAtGrant.set(true);
+    assertThatThrownBy(() -> locks.acquire(name, noWait)).isInstanceOf(LockLostException.class);
+    listener.blocksAtGrant.set(true);
+    assertThatThrownBy(() -> result(locks.acquireAsync(name, noWait)))
+        .hasCauseInstanceOf(LockLostException.class);
+
+    assertThat(listener.attempts).hasValue(2);
+  }
+
+  @Test
+  void aListenerThatBlocksDelaysNoLossOnTheCallbackExecutor() throws Exception {
+    ExecutorService executor = Executors.newSingleThreadExecutor();
+    closing(executor::shutdown);
+    Leasehold client =
+        closing(Leasehold.builder().url("memory:test-" + name).callbackExecutor(executor).build());
+    CompletableFuture<LockLostException> first = lossOf(client.acquire("first"));
+    CompletableFuture<LockLostException> second = lossOf(client.acquire("second"));
+    List<Boolean> notified = new CopyOnWriteArrayList<>();
+    client.addListener(
+        new LockListener() {
+          @Override
+          public void onWaitEnded(LockAttempt attempt) {
+            client.getLock("first").forceUnlock();
+            notified.add(Threads.await(first, LIMIT * Clock.SECOND));
+          }
+
+          @Override
+          public void onHoldEnded(LockAttempt attempt) {
+            client.getLock("second").forceUnlock();
+            notified.add(Threads.await(second, LIMIT * Clock.SECOND));
+          }
+        });
+
+    result(result(client.acquireAsync(name, DEFAULTS)).releaseAsync());
+
+    assertThat(notified).containsExactly(true, true);
+  }
+
   /** Blocks once for each flag that is set, until the hold is lost. */
   private final class SlowListener implements LockListener {
     final AtomicBoolean blocksAtGrant = new AtomicBoolean();
