@@ -98,6 +98,8 @@ export class Acquisition {
           if (!report || hold.left > 0) return onGrant(hold, connection);
           // It was lost while the listener blocked, which gets the next wait as a new attempt.
           hold.abandon(Boolean(this.#options.minHold));
+          await Promise.resolve(); // the listener gets the loss in a microtask
+          if (hold.loss && now() >= this.#until) throw hold.loss;
           this.#countStale(hold);
           report = this.#newReport();
         } else if (this.#mayBeTooShort(answer, connection)) this.#isNonBlocking = true;

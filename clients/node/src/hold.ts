@@ -143,7 +143,7 @@ export class Hold implements Held, Subscriber {
     this.#isSupervised = true;
     this.#schedule();
     this.report = report;
-    report?.grant(this.token, grant);
+    report?.grant(this, this.#connection, grant);
   }
 
   /** Timers stop during suspend, so a hold reads the clock with each heartbeat. */

@@ -4,6 +4,7 @@ import { inspect } from "node:util";
 import { now } from "./clock.js";
 import * as errors from "./errors.js";
 import { warn, type Message } from "./protocol.js";
+import { defer } from "./timers.js";
 
 /** Why an attempt ended without a grant. `held` is a busy lock for which the caller did not wait. */
 export type FailureCause =
@@ -55,6 +56,34 @@ export interface LockListener {
   aroundWork?(attempt: Attempt, start: () => void): unknown;
 }
 
+/** @internal What a report needs of its hold. Reading `left` aborts the signal of a lost one. */
+export interface Grant {
+  readonly token: bigint;
+  readonly knownLeft: number;
+  readonly left: number;
+}
+
+/** @internal The connection of a hold. */
+export interface Source {
+  poll(): void;
+}
+
+/** A listener that takes so many milliseconds has blocked the event loop. */
+const BLOCKED_AFTER = 10;
+
+/** The current holds of all clients that have a listener. */
+const holds = new Map<Report, { hold: Grant; source: Source }>();
+
+/** The losses that no listener has seen yet. */
+const losses: Report[] = [];
+
+/** Aborts the signals of all lost holds, without waiting for the event loop. */
+function abortLost(): void {
+  for (const source of new Set(Array.from(holds.values(), (it) => it.source))) source.poll();
+  // eslint-disable-next-line @typescript-eslint/no-unused-expressions
+  for (const { hold } of holds.values()) hold.knownLeft || hold.left;
+}
+
 /** @internal Reports one attempt. Only the first end of its wait, and of its hold, counts. */
 export class Report {
   readonly #listener: LockListener;
@@ -74,9 +103,10 @@ export class Report {
     this.#emit("onAttempt");
   }
 
-  grant(token: bigint, answer: Message): void {
+  grant(hold: Grant, source: Source, answer: Message): void {
     if (!this.#attempt.kind) this.#describe(answer);
-    this.#attempt.token = token;
+    this.#attempt.token = hold.token;
+    holds.set(this, { hold, source });
     this.#endWait("granted");
     this.#emit("onAcquired");
   }
@@ -112,12 +142,20 @@ export class Report {
     if (this.#attempt.outcome !== "granted") return;
     if (for_ms && !warnings?.length) this.#attempt.releaseTime = now() - (this.#endingSince ?? 0);
     this.#endHold(ticket ? "detached" : "released");
+    this.#emit("onEnded");
   }
 
+  /** Reports a loss in a microtask, after every abort that is due: the listener may block. */
   lose(reason: errors.LossReason): void {
     if (this.#attempt.outcome !== "granted") return;
     this.#attempt.reason = reason;
     this.#endHold("lost");
+    if (losses.push(this) > 1) return;
+    defer(() => {
+      abortLost();
+      for (const report of losses) report.#emit("onEnded"); // also those that are added meanwhile
+      losses.length = 0;
+    });
   }
 
   #describe({ name = "", names = [name], permits, shared }: Message): void {
@@ -136,11 +174,13 @@ export class Report {
   #endHold(outcome: Attempt["outcome"]): void {
     this.#attempt.outcome = outcome;
     this.#attempt.holdTime = (this.#endingSince ?? now()) - this.#since;
-    this.#emit("onEnded");
+    holds.delete(this);
   }
 
   #emit(event: Exclude<keyof LockListener, "aroundWork">): void {
+    const began = now();
     guard(() => this.#listener[event]?.(this.#attempt));
+    if (now() - began > BLOCKED_AFTER) abortLost(); // before any other listener or work runs
   }
 }
 

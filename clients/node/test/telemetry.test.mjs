@@ -216,6 +216,38 @@ test("a grant that expires while a listener blocks is requested again", async ()
   assert.deepEqual([seen.attempts_total, seen.waiting, seen.held], [holds, 0, 0]);
 });
 
+test("a grant that expires in a listener is not requested after the timeout", async () => {
+  await (await connect(url).acquire("late")).release(); // starts the agent
+  for (const timeout of [0, 300]) {
+    const { locks, metrics } = slowBackend("onAcquired", () => block(400));
+
+    await assert.rejects(locks.acquire(`late:${timeout}`, { maxHold: 300, timeout }), LostError);
+
+    const seen = await metrics();
+    assert.deepEqual([seen.attempts_total, seen.waiting, seen.held], [1, 0, 0]);
+  }
+});
+
+test("each abort that is due precedes the listener, and the work after a blocked one", async () => {
+  const signals = [];
+  const seen = [];
+  const { locks, values } = slowBackend("onEnded", () => {
+    seen.push(signals[0].aborted, signals[1].aborted);
+    block(1000);
+    queueMicrotask(() => seen.push(signals[2].aborted));
+  });
+  const holds = await Promise.all(
+    [500, 500, 1500].map((maxHold, index) => locks.acquire(`due:${index}`, { maxHold })),
+  );
+  signals.push(...holds.map((held) => held.signal));
+
+  block(600);
+  for (const held of holds) await assert.rejects(held.release(), LostError);
+
+  assert.deepEqual(seen, [true, true, true]);
+  assert.deepEqual(values("leasehold.hold"), ["lost", "lost", "lost"]);
+});
+
 test("no work starts on a lock that expires while `aroundWork` blocks", async () => {
   const { locks, values } = slowBackend("aroundWork", () => block(400));
 
