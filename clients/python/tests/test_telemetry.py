@@ -227,9 +227,9 @@ def test_a_cancellation_ends_the_wait_and_the_hold(
 
     asyncio.run(main())
 
+    eventually(lambda: (backend.metrics()["waiting"], backend.metrics()["held"]) == (0, 0))
     assert backend.values("leasehold.acquire") == ["granted", "cancelled"]
     assert backend.values("leasehold.hold") == ["released"]
-    assert (backend.metrics()["waiting"], backend.metrics()["held"]) == (0, 0)
 
 
 def test_only_a_block_in_the_callers_context_changes_its_span(
@@ -380,6 +380,60 @@ def test_a_listener_that_blocks_at_a_loss_delays_no_other_loss(
             asyncio.run(main())
 
     assert waits == [True] * len(names)
+
+
+@pytest.mark.parametrize("event", ["on_acquired", "on_failed", "on_ended"])
+def test_a_listener_that_blocks_leaves_the_event_loop_free_to_report_a_loss(
+    locks: Locks, name: str, listener: Any, event: str
+) -> None:
+    is_lost, waits = threading.Event(), []
+
+    def block(_attempt: Attempt) -> None:
+        delattr(listener, event)
+        locks.revoke(name)
+        waits.append(is_lost.wait(LIMIT))
+
+    async def main() -> None:
+        outer = locks.lock(name, ttl=2, on_lost=is_lost.set)
+        await outer.acquire_async()
+        setattr(listener, event, block)
+        inner = locks.lock(name if event == "on_failed" else f"{name}:inner", timeout=0)
+        with suppress(Busy):
+            async with inner:
+                pass
+        await outer.release_async()
+
+    with pytest.raises(Lost):
+        asyncio.run(main())
+
+    assert waits == [True]
+
+
+def test_a_cancellation_while_a_listener_blocks_keeps_the_order_of_events(
+    locks: Locks, name: str, listener: Any
+) -> None:
+    is_cancelled, seen = threading.Event(), []
+
+    async def main() -> None:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task
+
+        def block(attempt: Attempt) -> None:
+            time.sleep(0.05)
+            loop.call_soon_threadsafe(task.cancel)
+            is_cancelled.wait(LIMIT)
+            seen.append(attempt.outcome)
+
+        listener.on_acquired = block
+        async with locks.lock(name):
+            pytest.fail("the block has begun")
+
+    listener.on_ended = lambda attempt: seen.append(attempt.outcome)
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(main())
+    is_cancelled.set()
+
+    eventually(lambda: seen == ["granted", "released"])
 
 
 @pytest.mark.parametrize("timeout", [0, 0.3])

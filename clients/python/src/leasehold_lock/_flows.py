@@ -83,9 +83,11 @@ class Acquisition:
             raise
         if hold is None:
             report.fail(None)
+            yield from report.flush()
             return None
         try:
             report.grant(hold.grant_message)
+            yield from report.flush()
         finally:
             hold.report = report
         if hold.reason:  # another thread has announced its loss meanwhile

@@ -201,7 +201,7 @@ def release(hold: Hold) -> None:
         hold.end_release(call)
         if is_orphaned:
             run(handover.free(hold, hold.pool.for_thread))
-        if hold.report and hold.reason:
+        if hold.report:
             run(hold.report.flush())
     except BaseException:
         hold.abandon()
@@ -217,7 +217,7 @@ async def release_async(hold: Hold, call: Call | None) -> None:
         hold.end_release(call)
         if is_orphaned:
             await run_async(handover.free(hold, hold.pool.for_task))
-        if hold.report and hold.reason:
+        if hold.report:
             await run_async(hold.report.flush())
     except BaseException:
         hold.abandon()

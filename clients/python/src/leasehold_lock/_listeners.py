@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextvars
 import threading
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Literal
 
 from . import _errors as errors
@@ -38,8 +41,9 @@ class LockListener:
     """Observes all locks of this process. Override some methods, and call `add_listener`.
 
     Each attempt ends in `on_acquired` or `on_failed`, and each hold in `on_ended`. Re-entering a
-    lock causes no event. The methods must return quickly, since they run in the caller's thread or
-    event loop. Only a loss is reported in a thread of its own. Their exceptions are logged.
+    lock causes no event. The methods should return quickly, since the caller waits for them. A
+    loss, and in asyncio each event but `on_attempt` and `on_enter`, is reported in a thread of its
+    own, so that it delays no other lock. Exceptions are logged.
     """
 
     def on_attempt(self, attempt: Attempt) -> None:
@@ -89,7 +93,7 @@ class Report:
     """Reports one attempt to the listeners that were registered when it began."""
 
     _thread: threading.Thread | None = None
-    """The thread that reports the loss."""
+    """The last thread that was started for an event."""
 
     def __init__(self, request: Message) -> None:
         self._listeners = tuple(listeners)
@@ -108,7 +112,7 @@ class Report:
         cause = next((word for kind, word in _CAUSES if isinstance(error, kind)), "other")
         self._attempt.outcome = self._busy if error is None else cause
         self._attempt.wait_time = now() - self._began
-        self._emit("on_failed")
+        self._dispatch(partial(self._emit, "on_failed"))
 
     def grant(self, answer: Message) -> None:
         """Report the grant."""
@@ -117,7 +121,7 @@ class Report:
         attempt.token = int(answer["token"])
         if not attempt.names:
             self._describe(answer)
-        self._emit("on_acquired")
+        self._dispatch(partial(self._emit, "on_acquired"))
 
     def enter(self) -> Callable[[], None]:
         """Report the start of a block. Return the function that reports its end."""
@@ -133,11 +137,14 @@ class Report:
     def end(self, ending: Call | None, loss: str) -> None:
         """Report the end of the hold. Only the first call does, even if two threads race."""
         try:
-            attempt = self._unended.pop()
+            self._unended.pop()
         except IndexError:
             return
-        answer = (ending and ending.answer) or {}
-        attempt.hold_time = (ending.sent if ending else now()) - self.granted
+        self._dispatch(partial(self._end, ending, loss, now()), is_loss=bool(loss))
+
+    def _end(self, ending: Call | None, loss: str, when: float) -> None:
+        attempt, answer = self._attempt, (ending and ending.answer) or {}
+        attempt.hold_time = (ending.sent if ending else when) - self.granted
         if "ticket" in answer:
             attempt.outcome = "detached"
         elif loss:
@@ -145,25 +152,34 @@ class Report:
         else:
             attempt.outcome = "released"
             if ending and answer.get("for_ms") and not answer.get("warnings"):
-                attempt.release_time = now() - ending.sent
-        if loss:
-            self._emit_loss()
-        else:
-            self._emit("on_ended")
+                attempt.release_time = when - ending.sent
+        self._emit("on_ended")
 
-    def _emit_loss(self) -> None:
-        """Keep the listeners off this thread, which may have other losses to find and announce."""
+    def _dispatch(self, event: Callable[[], None], *, is_loss: bool = False) -> None:
+        """Keep the listeners off a thread or an event loop that may have losses to announce."""
+        earlier = self._thread
+        if not (is_loss or earlier or asyncio._get_running_loop()):
+            event()
+            return
+
+        def deliver() -> None:
+            if earlier and earlier.is_alive():
+                earlier.join()
+            event()
+
         # Not a daemon, so that the event is delivered before the process exits.
-        self._thread = threading.Thread(
-            target=self._emit, args=("on_ended",), name="leasehold-listener", daemon=False
-        )
+        work = partial(contextvars.copy_context().run, deliver)
+        thread = self._thread = threading.Thread(target=work, name="leasehold-event", daemon=False)
         try:
-            self._thread.start()
+            thread.start()
         except RuntimeError:  # the interpreter is exiting, or has no thread left
-            self._emit("on_ended")
+            deliver()
+            return
+        if not is_loss:
+            thread.join(0.001)  # spares a quick listener's caller the pause in `flush`
 
     def flush(self) -> Generator[float, None, None]:
-        """Wait, as a flow, until the listeners have seen the loss, if any."""
+        """Wait, as a flow, until the listeners have seen all events so far."""
         thread = self._thread
         while thread and thread.is_alive() and thread is not threading.current_thread():
             yield 0.005
