@@ -325,11 +325,11 @@ async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
 
 /// Tells monitors which outer runs this wait blocks, so that they can find deadlocks among them.
 async fn post_nesting(client: &Client) -> Infallible {
-    let (mut last_error, mut posted) = (Vec::new(), Vec::new());
+    let (mut previous_runs, mut posted) = (Vec::new(), Vec::new());
     while !nested::outer_locks().is_empty() {
         let runs = nested::blocked_runs();
         // One check is not enough: a script may be between two of its commands.
-        if runs != last_error {
+        if runs != previous_runs {
             posted.clear();
         } else if posted.is_empty() && !runs.is_empty() {
             let inside = runs.iter().take(MAX_NOTICES).copied().map(Notice::Inside);
@@ -337,7 +337,7 @@ async fn post_nesting(client: &Client) -> Infallible {
                 posted.extend(client.publish_notice(notice).await.ok().flatten());
             }
         }
-        last_error = runs;
+        previous_runs = runs;
         sleep(NESTING_INTERVAL).await;
     }
     pending().await

@@ -108,9 +108,9 @@ pub fn waiting_ancestors() -> Vec<Pid> {
         let read = |name| fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
         let [command_line, stat] = ["cmdline", "stat"]
             .map(|name| String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned());
-        let mut read = command_line.split('\0');
-        let program = read.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-        let is_keeper = read.next() == Some(SUBCOMMAND);
+        let mut args = command_line.split('\0');
+        let program = args.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let is_keeper = args.next() == Some(SUBCOMMAND);
         let is_asleep = stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('S'));
         let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
         is_run || (is_keeper || is_asleep && SHELLS.contains(&program)) && children(*pid).len() == 1

@@ -227,7 +227,7 @@ fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
 
 /// The partition ends at each moment of an attempt to reconnect.
 #[test]
-fn a_waiter_reconnects_soon_after_a_partition() {
+fn waiter_reconnects_soon_after_partition() {
     for store in [StoreKind::Database, StoreKind::Etcd] {
         for step in 0..24 {
             let mut scene = Scene { seed: step.into(), ..Scene::new(store, MS) };
@@ -245,7 +245,7 @@ fn a_waiter_reconnects_soon_after_a_partition() {
 }
 
 #[test]
-fn a_holder_survives_a_partition_that_ends_while_it_reconnects() {
+fn holder_survives_partition_that_ends_while_it_reconnects() {
     for step in 0..24 {
         let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Etcd, MS * 5) };
         let options = LockOptions { ttl: SECOND * 10, ..LockOptions::default() };

@@ -203,7 +203,7 @@ fn cluster_client_finds_new_primary_quickly() {
 
 /// One server has lost its scripts, and may reply to the release after the two others.
 #[test]
-fn a_redlock_cooldown_ends_on_time_after_a_script_flush() {
+fn redlock_cooldown_ends_on_time_after_script_flush() {
     for seed in 0..24 {
         let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS) };
         let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
@@ -219,7 +219,7 @@ fn a_redlock_cooldown_ends_on_time_after_a_script_flush() {
 }
 
 #[test]
-fn a_reader_behind_a_mutex_does_not_poll() {
+fn reader_behind_mutex_does_not_poll() {
     let mut scene = Scene::new(StoreKind::Redis, MS);
     scene.add_host(one_shot(), [mutex(0, 101)]);
     scene.add_host(one_shot(), [Job::new(LockKind::Read, SECOND, MS)]);
@@ -231,7 +231,7 @@ fn a_reader_behind_a_mutex_does_not_poll() {
 
 /// The timeout expires at each step between the claim and the renewal that starts the fixed lease.
 #[test]
-fn a_free_durable_lock_is_never_reported_as_busy() {
+fn free_durable_lock_is_never_reported_as_busy() {
     for step in 1..40 {
         let mut scene = Scene::new(StoreKind::Sentinel, MS * 5);
         let options = LockOptions { is_durable: true, renews: false, ..LockOptions::default() };
@@ -269,7 +269,7 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
 
 /// A burst of arrivals causes conflicts, while the holder's own client has two waiters.
 #[test]
-fn a_renewal_does_not_wait_for_the_backoff_of_its_own_waiters() {
+fn renewal_does_not_wait_for_backoff_of_its_own_waiters() {
     let scene = CAMPAIGN.scene(9_254);
     assert_eq!(scene.store, StoreKind::Sentinel);
 
