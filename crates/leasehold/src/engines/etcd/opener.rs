@@ -183,7 +183,7 @@ fn handshake_error(host: &str, status: Status) -> Error {
     if std::error::Error::source(&status).is_none() {
         return to_error(status).with_server(host);
     }
-    let message = "closed the connection before etcd responded: check the port (usually 2379), and whether it expects TLS";
+    let message = "closed the connection before etcd responded: check the port, usually 2379, and whether it expects TLS";
     Error::unavailable(format!("{host} {message}")).caused_by(status_cause(&status))
 }
 
