@@ -226,8 +226,9 @@ impl Quorum {
         let lease = request.terms.ttl + request.terms.lock_delay;
         if lease > self.max_ttl {
             let max_ttl = self.max_ttl;
+            // The Java client reads the limit from this message.
             return Err(Error::config(format!(
-                "a lease of {lease:?} exceeds max_ttl ({max_ttl:?}), the quarantine of a server that lost its data: set ?max_ttl= \
+                "a lease of {lease:?} is longer than {max_ttl:?}, the quarantine of a server that lost its data: set ?max_ttl= \
                 in the URL of all clients, or use a shorter TTL"
             )));
         }
