@@ -104,7 +104,7 @@ impl Checker<'_> {
     /// For each fault, the period from its start until the attempt can be served again.
     pub(super) fn recovery_periods(&self, attempt: &Attempt) -> impl Iterator<Item = Period> {
         let max_lease = self.scene.jobs.iter().map(max_blocking_time).max().unwrap_or_default();
-        let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
+        let heartbeat = self.max_heartbeat.mul_f64(1.1);
         let faults = self.scene.faults.iter().filter(|fault| fault.kind != FaultKind::Crash);
         faults.filter_map(move |fault| {
             // An idle Cluster client notices only at its next request or slot refresh.
@@ -167,7 +167,7 @@ impl Checker<'_> {
             _ => fault.until,
         });
         let faults_end = end_times.max().unwrap_or_default();
-        let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
+        let heartbeat = self.max_heartbeat.mul_f64(1.1);
         let contacts = self.history.attempts.iter().filter_map(|attempt| {
             let wait = self.wait_period(attempt)?;
             let at = wait.start.max(faults_end) + SECOND + heartbeat + self.reconnect_time();

@@ -1,6 +1,6 @@
 //! Checks for lost locks, slow recovery and excessive requests while the store is healthy.
 
-use super::health::{heartbeats, max_blocking_time};
+use super::health::max_blocking_time;
 use super::{Breach, Checker, MAX_TIME, SECOND, overlap};
 use crate::history::{AcquireOutcome, Attempt};
 use crate::scene::{LockKind, StoreKind};
@@ -190,34 +190,31 @@ impl Checker<'_> {
         let is_unseen = |joined: &Duration| {
             self.crash_time(attempt).is_some() && wait_start.is_some_and(|since| since < *joined)
         };
-        let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
+        let heartbeat = self.max_heartbeat.mul_f64(1.1);
         let seen_at = joined.filter(is_unseen).map_or(Duration::ZERO, |joined| joined + heartbeat);
         for_newcomer.min(for_waiter).max(seen_at) + self.slack()
     }
 
     /// If the store has no clock, a waiter times a lease from its first poll after the renewal.
     fn observation_delay(&self) -> Duration {
-        let heartbeat = heartbeats(self.scene).max().filter(|_| !self.scene.store.has_clock());
-        heartbeat.unwrap_or_default().mul_f64(1.1)
+        if self.scene.store.has_clock() { Duration::ZERO } else { self.max_heartbeat.mul_f64(1.1) }
     }
 
     /// How long a lease of this length blocks non-blocking acquires after its last renewal.
     pub(super) fn recovery_time(&self, lease: Duration) -> Duration {
-        let lags = self.scene.hosts.iter().map(|host| host.gateway_offset_s.min(0).unsigned_abs());
-        let lag = Duration::from_secs(lags.max().unwrap_or(0));
         match self.scene.store {
             _ if lease.is_zero() => lease,
             store if store.has_clock() => lease.mul_f64(1.01),
             StoreKind::Etcd => lease * 3 + SECOND * 10,
             StoreKind::BucketWithoutTimes => MAX_TIME,
-            _ => lease.mul_f64(1.01) + SECOND * 3 + lag,
+            _ => lease.mul_f64(1.01) + SECOND * 3 + self.max_gateway_lag,
         }
     }
 
     /// Waiters outside a full queue poll once per heartbeat, and queued ones at least every 2 s.
     pub(super) fn max_hand_off_time(&self) -> Duration {
         let is_full = self.queue_may_overflow(self.scene.jobs.len());
-        let backoff = heartbeats(self.scene).max().filter(|_| is_full).unwrap_or_default() * 4;
+        let backoff = if is_full { self.max_heartbeat * 4 } else { Duration::ZERO };
         let poll_delay = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
         backoff + poll_delay + self.slack()
     }

@@ -31,6 +31,9 @@ struct Checker<'a> {
     scene: &'a Scene,
     history: &'a History,
     min_heartbeat: Duration,
+    max_heartbeat: Duration,
+    /// How far the slowest gateway's clock is behind.
+    max_gateway_lag: Duration,
     end_of_quarantine: OnceCell<Duration>,
 }
 
@@ -74,7 +77,17 @@ pub(crate) fn find_violations(scene: &Scene, history: &History) -> Vec<Violation
 impl Checker<'_> {
     fn new<'a>(scene: &'a Scene, history: &'a History) -> Checker<'a> {
         let min_heartbeat = health::heartbeats(scene).min().unwrap_or(MAX_TIME);
-        Checker { scene, history, min_heartbeat, end_of_quarantine: OnceCell::new() }
+        let max_heartbeat = health::heartbeats(scene).max().unwrap_or_default();
+        let lags = scene.hosts.iter().map(|host| host.gateway_offset_s.min(0).unsigned_abs());
+        let max_gateway_lag = Duration::from_secs(lags.max().unwrap_or(0));
+        Checker {
+            scene,
+            history,
+            min_heartbeat,
+            max_heartbeat,
+            max_gateway_lag,
+            end_of_quarantine: OnceCell::new(),
+        }
     }
 
     fn attempt(&self, hold: &HoldRecord) -> &Attempt {
