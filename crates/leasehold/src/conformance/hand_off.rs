@@ -146,7 +146,7 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
 }
 
 /// A waiter whose queue entry has less than its margin left is skipped, but keeps its position.
-pub async fn waiter_short_of_margin_is_skipped_but_keeps_its_position(store: &dyn Store) {
+pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.hand_off).await else { return };
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;

@@ -153,7 +153,7 @@ macro_rules! for_each_suite {
                 a_hand_off_lasts_the_full_ttl_once_renewed,
                 a_withdrawn_waiter_is_passed_over,
                 a_dead_waiter_is_passed_over,
-                waiter_short_of_margin_is_skipped_but_keeps_its_position,
+                a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank,
                 a_waiter_that_was_passed_over_is_granted_by_its_next_ask,
                 a_renewal_says_whether_others_wait,
             ]

@@ -64,7 +64,7 @@ flaw_tests! {
     ],
     detects_waiter_that_never_expires: WaitersNeverExpire by ["hand_off::a_dead_waiter_is_passed_over"],
     detects_ignored_margin: MarginIsIgnored by [
-        "hand_off::waiter_short_of_margin_is_skipped_but_keeps_its_position",
+        "hand_off::a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank",
         "hand_off::a_waiter_that_was_passed_over_is_granted_by_its_next_ask",
     ],
     detects_hand_off_outlasting_queue_entry: HandOffLastsFullTtl by ["hand_off::a_hand_off_ends_with_the_place"],
