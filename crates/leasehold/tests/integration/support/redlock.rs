@@ -1,6 +1,7 @@
 //! The Redlock fixture for the conformance suites, and a set of servers for other tests.
 
 use super::redis::RedisServer;
+use super::redis_client::eventually;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
@@ -28,10 +29,18 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
+            let channel = Space::new(Space::DEFAULT_PREFIX).unwrap().channel(context.client);
             // The suites use leases of up to several hours.
             let engine = RedlockEngine::connect(&self.servers.url("?max_ttl=24h"), context).await;
-            engine.unwrap_or_else(|error| panic!("the servers must be reachable: {error}"))
-                as Arc<dyn Engine>
+            let engine = engine.expect("the servers are reachable");
+            // Connecting needs only a majority. A client that lacks the server with the queue would
+            // wait on another one at first, and lose its position.
+            let is_connected = |server: &RedisServer| {
+                server.query::<(String, u32)>(&["PUBSUB", "NUMSUB", &channel]).1 > 0
+            };
+            eventually("every server is connected", || self.servers.0.iter().all(is_connected))
+                .await;
+            engine as Arc<dyn Engine>
         })
     }
 
