@@ -201,6 +201,8 @@ impl Harness {
         if held && !by_owner {
             let claim = self.attempts[idx].attempt.claim;
             self.expect_revoked(claim).await;
+        } else if !outcome.revoked.is_empty() {
+            self.let_owner_catch_up(idx).await;
         }
         self.expect_grants(outcome).await;
     }
@@ -260,6 +262,16 @@ impl Harness {
         if self.clients[0].capabilities().push {
             let client = self.state_of(claim).client;
             self.clients[client].recv_revoked(claim).await;
+        }
+    }
+
+    /// Lets a claim's client read a notification that no step awaits: one round trip to learn of
+    /// it, and one to fetch it. On ZooKeeper the next one would overwrite it, and the client would
+    /// get [`Event::AskAgain`] for both.
+    async fn let_owner_catch_up(&self, idx: usize) {
+        let AttemptState { attempt, client, .. } = &self.attempts[idx];
+        for _ in 0..2 {
+            self.clients[*client].inspect(&attempt.resource).await;
         }
     }
 
