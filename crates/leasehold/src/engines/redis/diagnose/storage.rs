@@ -193,7 +193,7 @@ fn report_write(server: &Server, code: Option<&str>) -> Finding {
         }
         Some(code @ ("MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT")) => {
             rejected("the server is a node of a cluster", code)
-                .remedy("# name a server without cluster-enabled in the URL")
+                .remedy("# use a redis+cluster:// URL, and check CLUSTER INFO")
         }
         Some(code) => rejected("the server rejects writes", code).remedy(server.cli_command([
             "SET",
