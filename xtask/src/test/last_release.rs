@@ -1,7 +1,7 @@
 //! Builds the binaries of earlier releases from the Git history, for the mixed-fleet tests.
 
-use crate::cargo;
 use crate::processes::must_run;
+use crate::{cargo, tree};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -23,7 +23,7 @@ pub fn binaries(root: &Path) -> io::Result<Vec<(&'static str, PathBuf)>> {
 }
 
 fn build_release(root: &Path, commit: &str, options: &[&str]) -> io::Result<PathBuf> {
-    let folder = root.join("target").join(format!("release-{commit}"));
+    let folder = tree::target(root).join(format!("release-{commit}"));
     let binary = folder.join("built/debug/leasehold");
     if binary.is_file() {
         return Ok(binary);
