@@ -333,8 +333,8 @@ fn password_is_never_printed() {
         format!("{socket}?user=u&password=hunter2&password=hunter2"),
         format!("redis+unix://u:hunter2@{}/none.sock", root.display()),
         "nope://u:hunter2@h".into(),
-        "u:hunter2@h".into(),
-        "postgres://u:hunter2@h/db".into(),
+        "u:hunter2@127.0.0.1:1".into(),
+        "postgres://u:hunter2@127.0.0.1:1/db".into(),
     ];
     for url in urls {
         for args in

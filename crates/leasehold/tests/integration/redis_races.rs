@@ -53,7 +53,9 @@ fn guard_dropped_just_before_exit_frees_lock() {
         process
             .args(child::arguments(module_path!(), "child_drops_everything_and_exits"))
             .env(URL_VAR, server.url());
-        assert!(process.output().unwrap().status.success());
+        let output = process.output().unwrap();
+        let has_run = String::from_utf8_lossy(&output.stdout).contains("running 1 test");
+        assert!(has_run && output.status.success(), "{output:?}");
         assert_clean_within(&server, Duration::from_secs(1));
     }
 }
