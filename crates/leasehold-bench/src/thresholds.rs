@@ -23,7 +23,7 @@ impl Check {
 
 /// Renders the table of all checks.
 pub fn render(checks: &[Check]) -> String {
-    let mut rows = vec![["what", "needed", "seen", ""].map(str::to_owned).to_vec()];
+    let mut rows = vec![["check", "target", "measured", "result"].map(str::to_owned).to_vec()];
     let verdict = |check: &Check| if check.passed { "PASS" } else { "MISS" };
     rows.extend(checks.iter().map(|check| {
         vec![
