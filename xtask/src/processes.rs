@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The unit of the times in `/proc/PID/stat`.
-const CLOCK_TICK_DURATION: Duration = Duration::from_millis(10);
+const CLOCK_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 thread_local! {
     static CPU_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -122,7 +122,7 @@ pub fn cpu_time() -> Duration {
 fn parse_cpu_time(stat: &str) -> Duration {
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks = after_name.split_whitespace().skip(11).take(4);
-    CLOCK_TICK_DURATION * ticks.filter_map(|field| field.parse::<u32>().ok()).sum::<u32>()
+    CLOCK_TICK_INTERVAL * ticks.filter_map(|field| field.parse::<u32>().ok()).sum::<u32>()
 }
 
 /// Runs a command that must succeed.

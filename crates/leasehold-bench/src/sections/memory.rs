@@ -16,8 +16,8 @@ const IDLE_TOLERANCE: f64 = 1_000.0;
 const ACTIVE_TOLERANCE: f64 = 30_000.0;
 
 /// How long memory usage must be stable. A registry is written at most once a second.
-const SETTLE_TIME: Duration = Duration::from_millis(500);
-const LONG_SETTLE_TIME: Duration = Duration::from_millis(1_200);
+const SETTLE_DELAY: Duration = Duration::from_millis(500);
+const LONG_SETTLE_DELAY: Duration = Duration::from_millis(1_200);
 
 fn key(n: usize) -> String {
     format!("order:{n}:pay")
@@ -142,7 +142,7 @@ fn measure_bare(count: usize) -> Result<f64, Error> {
         }
         batch.exec(server.connection())?;
     }
-    wait_until_stable(&mut server, IDLE_TOLERANCE, SETTLE_TIME)?;
+    wait_until_stable(&mut server, IDLE_TOLERANCE, SETTLE_DELAY)?;
     Ok((used_memory(&mut server)? - before) / count as f64)
 }
 
@@ -174,10 +174,10 @@ fn measure_waiters(count: usize, options: &Options) -> Result<MemoryUsage, Error
 
 /// Runs a step. Returns the bytes that it adds in total, and to the registries alone.
 fn run_step(server: &mut Server, worker: &mut StepWorker, step: &str) -> Result<(f64, f64), Error> {
-    wait_until_stable(server, ACTIVE_TOLERANCE, SETTLE_TIME)?;
+    wait_until_stable(server, ACTIVE_TOLERANCE, SETTLE_DELAY)?;
     let before = (used_memory(server)?, registry_bytes(server)?);
     worker.step(step)?;
-    wait_until_stable(server, ACTIVE_TOLERANCE, LONG_SETTLE_TIME)?;
+    wait_until_stable(server, ACTIVE_TOLERANCE, LONG_SETTLE_DELAY)?;
     Ok((used_memory(server)? - before.0, registry_bytes(server)? - before.1))
 }
 
@@ -194,10 +194,10 @@ fn measure_warm(
         round(&mut server)?;
     }
     // The server checks the buffers of its connections once a second.
-    wait_until_stable(&mut server, IDLE_TOLERANCE, LONG_SETTLE_TIME)?;
+    wait_until_stable(&mut server, IDLE_TOLERANCE, LONG_SETTLE_DELAY)?;
     let before = used_memory(&mut server)?;
     let (total, registry) = round(&mut server)?;
-    wait_until_stable(&mut server, IDLE_TOLERANCE, LONG_SETTLE_TIME)?;
+    wait_until_stable(&mut server, IDLE_TOLERANCE, LONG_SETTLE_DELAY)?;
     let per_item = |bytes: f64| bytes / count as f64;
     let residue = (used_memory(&mut server)? - before).max(0.0);
     let mut keys_left: Vec<String> = server.query(&["KEYS", "*"])?;

@@ -13,8 +13,8 @@ pub struct KillTimes {
 }
 
 impl KillTimes {
-    /// The grace period unless the user chooses another. The TTL limits it.
-    pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(5);
+    /// The default grace period between SIGTERM and SIGKILL. The TTL limits it.
+    pub const DEFAULT_KILL_DELAY: Duration = Duration::from_secs(5);
 
     /// Returns the times for a lease of `ttl`. `grace` is capped at [`KillTimes::max_grace`].
     pub fn for_ttl(ttl: Duration, grace: Duration) -> KillTimes {
@@ -275,7 +275,7 @@ mod tests {
 
     /// TTL 30 s: reserve 3 s, grace 5 s, deadline at 30 s; so TERM at 22 s, KILL at 27 s.
     fn rules() -> TreeRules {
-        TreeRules::new(KillTimes::for_ttl(TTL, KillTimes::DEFAULT_GRACE_PERIOD), true, at(30_000))
+        TreeRules::new(KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY), true, at(30_000))
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn grace_is_capped_and_reserve_is_at_least_50_ms() {
-        let times = KillTimes::for_ttl(Duration::from_secs(3), KillTimes::DEFAULT_GRACE_PERIOD);
+        let times = KillTimes::for_ttl(Duration::from_secs(3), KillTimes::DEFAULT_KILL_DELAY);
         assert_eq!(
             times,
             KillTimes { grace: Duration::from_secs(1), reserve: Duration::from_millis(300) }
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn on_lost_warn_never_signals_running_command() {
         let mut rules = TreeRules::new(
-            KillTimes::for_ttl(TTL, KillTimes::DEFAULT_GRACE_PERIOD),
+            KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY),
             false,
             at(30_000),
         );
@@ -463,11 +463,8 @@ mod tests {
         rules.on_renewed(at(20_000));
         assert_eq!(rules.next_tick(), at(26_999));
         assert_eq!(rules.kill_leftovers(at(26_999)), None);
-        let mut last = TreeRules::new(
-            KillTimes::for_ttl(TTL, KillTimes::DEFAULT_GRACE_PERIOD),
-            true,
-            at(4_000),
-        );
+        let mut last =
+            TreeRules::new(KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY), true, at(4_000));
         last.on_command_exit();
         assert_eq!(last.kill_leftovers(at(1_000)), Some(TreeAction::Kill));
     }

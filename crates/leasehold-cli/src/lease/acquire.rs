@@ -36,7 +36,7 @@ const BLOCKED_NOTICE_DELAY: [Duration; 2] = [Duration::from_secs(5), Duration::f
 const NESTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
-const TIMEOUT_MARGIN: Duration = Duration::from_millis(600);
+const MAX_OVERRUN: Duration = Duration::from_millis(600);
 
 /// Bounds the lookup of the holder after the wait has timed out.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -106,7 +106,7 @@ impl<'a> LockClient<'a> {
         // A single attempt has no timeout here, since a distant store replies late.
         let is_one_attempt = self.request.waiting.wait == Wait::For(Duration::ZERO);
         let time_left = self.time_left().filter(|_| !is_one_attempt);
-        self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + TIMEOUT_MARGIN);
+        self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + MAX_OVERRUN);
         let with_timeout = async {
             let waiting = timeout(self.deadline.since(now()), self.connect_and_wait(name));
             waiting.await.unwrap_or_else(|_| Err(self.timeout_fault(name)))
@@ -181,8 +181,8 @@ impl<'a> LockClient<'a> {
                 print_message(format_args!("waiting for the store: {reason}"));
             }
             sleep(backoff.min(time_left)).await;
-            // The last attempt may start at the timeout, and finishes within the margin.
-            attempt_timeout = time_left.saturating_sub(backoff).saturating_add(TIMEOUT_MARGIN / 2);
+            // The last attempt may start at the timeout, and finishes within the overrun.
+            attempt_timeout = time_left.saturating_sub(backoff).saturating_add(MAX_OVERRUN / 2);
             last_error = Some(error);
             backoff = (backoff * 2).min(Duration::from_secs(2));
         }
@@ -231,8 +231,7 @@ impl<'a> LockClient<'a> {
     /// Disconnects after a failed acquire, within its timeout.
     pub async fn abort(self) {
         // The withdrawal was sent. Its reply changes nothing.
-        let _ =
-            timeout(self.deadline.since(now()).max(TIMEOUT_MARGIN / 9), self.disconnect()).await;
+        let _ = timeout(self.deadline.since(now()).max(MAX_OVERRUN / 9), self.disconnect()).await;
     }
 }
 

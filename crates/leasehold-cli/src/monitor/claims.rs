@@ -6,8 +6,8 @@ use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Two polls report the start of one hold, or the expiry of one lease, within this margin.
-const JITTER_MARGIN: Duration = Duration::from_millis(300);
+/// Two polls report the start of one hold, or the expiry of one lease, at most this far apart.
+const MAX_POLL_JITTER: Duration = Duration::from_millis(300);
 
 /// A holder or a waiter as of the last poll.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,7 +97,7 @@ impl TrackedClaim {
         claim.info.since = info.since;
         claim.info.lease_left = info.lease_left;
         claim.info.state = info.state;
-        if info.since.is_some() && began > claim.began + JITTER_MARGIN {
+        if info.since.is_some() && began > claim.began + MAX_POLL_JITTER {
             claim.began = began;
         }
         if !is_near(claim.lease_end, lease_end) {
@@ -150,7 +150,7 @@ impl TrackedClaim {
 
 fn is_near(a: Option<Duration>, b: Option<Duration>) -> bool {
     match (a, b) {
-        (Some(a), Some(b)) => a.abs_diff(b) < JITTER_MARGIN,
+        (Some(a), Some(b)) => a.abs_diff(b) < MAX_POLL_JITTER,
         (a, b) => a == b,
     }
 }

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// In a busy store, a younger hold was probably released right after it was seen.
-const YOUNG_HOLD_AGE: Duration = Duration::from_secs(1);
+const MAX_YOUNG_AGE: Duration = Duration::from_secs(1);
 
 /// For this long after an outage, a holder may still be releasing a lock that it has lost.
-const RECOVERY_PERIOD: Duration = Duration::from_secs(3);
+const MAX_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
 /// How a hold or a wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,12 +111,12 @@ impl Ending {
     }
 
     fn infer(hold: &TrackedClaim, window: PollWindow) -> Ending {
-        let is_young = window.is_busy && hold.last_seen.saturating_sub(hold.began) < YOUNG_HOLD_AGE;
+        let is_young = window.is_busy && hold.last_seen.saturating_sub(hold.began) < MAX_YOUNG_AGE;
         let probably_lost = if is_young { ClaimEnd::Unknown } else { ClaimEnd::Lost };
         let may_have_expired = hold.valid_until.is_some_and(|end| end <= window.time.received);
         let outage = window
             .recovered_at
-            .filter(|&at| hold.began < at && hold.last_seen < at + RECOVERY_PERIOD);
+            .filter(|&at| hold.began < at && hold.last_seen < at + MAX_RELEASE_DELAY);
         match (hold.info.state, window.data_loss) {
             (ClaimState::Cooldown, _) => ClaimEnd::Released.into(),
             (ClaimState::Unreachable, _) => ClaimEnd::Unknown.due_to(EndCause::Outage),

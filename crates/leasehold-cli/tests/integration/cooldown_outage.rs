@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 /// Longer than the retry period of a release that has no cooldown.
-const OUTAGE_DURATION: Duration = Duration::from_secs(7);
+const RECOVERY_DELAY: Duration = Duration::from_secs(7);
 
 const JOB: &str = "touch up; until test -e finish; do sleep 0.05; done";
 
@@ -44,7 +44,7 @@ impl TestEnv {
     fn with_outage(&mut self, release: impl FnOnce(&TestEnv)) {
         self.server.kill();
         release(self);
-        sleep(OUTAGE_DURATION);
+        sleep(RECOVERY_DELAY);
         self.server.restart();
     }
 
@@ -156,7 +156,7 @@ fn shutdown_stores_cooldown_of_dropped_guard() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = runtime.block_on(Client::connect(&env.server.url())).unwrap();
     let lock =
-        client.mutex("cron").unwrap().ttl(OUTAGE_DURATION * 10).min_hold(OUTAGE_DURATION * 100);
+        client.mutex("cron").unwrap().ttl(RECOVERY_DELAY * 10).min_hold(RECOVERY_DELAY * 100);
     let guard = runtime.block_on(lock.acquire()).unwrap();
     let mut shutdown = None;
 

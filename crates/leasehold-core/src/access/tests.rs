@@ -10,8 +10,8 @@ use std::vec;
 
 /// Fixed: a tick moves all other instants back, so that equal situations are equal states.
 const NOW: Instant = Instant::from_nanos(1 << 40);
-const TICK_DURATION: Duration = Duration::from_secs(1);
-const ACCESS_TTL: Duration = TICK_DURATION;
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+const ACCESS_TTL: Duration = TICK_INTERVAL;
 const TIMING: Timing = Timing { drift_ppm: 0, margin: Duration::ZERO };
 const MAX_STORE_CHANGES: u16 = 1;
 
@@ -100,21 +100,21 @@ impl SearchState {
     fn after_tick(&self, variant: Variant) -> SearchState {
         let mut next = self.clone();
         for entry in &mut next.record.clients {
-            entry.end = entry.end.before(TICK_DURATION);
+            entry.end = entry.end.before(TICK_INTERVAL);
         }
         next.record.clients.retain(|entry| entry.end > NOW);
         for process in &mut next.processes {
             let lease = &mut process.lease;
             lease.sent_at = lease
                 .sent_at
-                .map(|at| at.before(TICK_DURATION))
+                .map(|at| at.before(TICK_INTERVAL))
                 .filter(|at| *at + ACCESS_TTL > NOW);
             if lease.sent_at.is_none() && variant != Variant::CountFromReply {
                 process.reply = None;
             }
             lease.access = lease
                 .access
-                .map(|access| Access { end: access.end.before(TICK_DURATION), ..access })
+                .map(|access| Access { end: access.end.before(TICK_INTERVAL), ..access })
                 .filter(|access| access.end > NOW);
             process.hold = process
                 .hold
@@ -364,7 +364,7 @@ fn request(number: u64, client: u64, operation: AccessOperation) -> AccessReques
         number,
         first: "redis://a".into(),
         wish: operation,
-        span: TICK_DURATION * 60,
+        span: TICK_INTERVAL * 60,
         history: "1".into(),
     }
 }
@@ -411,11 +411,11 @@ fn database_failover_blocks_joins_until_leases_expire() {
     let failed_over = |request| AccessRequest { history: "2".into(), ..request };
     assert!(record.apply(NOW, &request(1, 1, join(WhichStore::First))).granted);
     let rejected = record.apply(NOW, &failed_over(request(1, 2, join(WhichStore::First))));
-    assert_eq!((rejected.granted, rejected.closed_for), (false, TICK_DURATION * 60));
+    assert_eq!((rejected.granted, rejected.closed_for), (false, TICK_INTERVAL * 60));
     let text = record.write(NOW);
     let mut record = AccessRecord::read(&text, NOW).unwrap();
     let mut grants =
-        |ticks: u32, next| record.apply(NOW + TICK_DURATION * ticks, &failed_over(next)).granted;
+        |ticks: u32, next| record.apply(NOW + TICK_INTERVAL * ticks, &failed_over(next)).granted;
     assert!(grants(1, request(2, 1, AccessOperation::Renew { epoch: 1 })));
     assert!(!grants(59, request(2, 2, join(WhichStore::First))));
     assert!(grants(60, request(3, 2, join(WhichStore::First))));
@@ -431,7 +431,7 @@ fn read_applies_appended_requests() {
     for (number, operation) in (1..).zip(operations) {
         let request = request(number, 2, operation);
         text += &alloc::format!("+{} {}", number * 1_000_000, request.line());
-        record.apply(NOW + TICK_DURATION * number as u32, &request);
+        record.apply(NOW + TICK_INTERVAL * number as u32, &request);
         assert_eq!(AccessRecord::read(&text, NOW), Ok(record.clone()), "{text}");
     }
     assert!(AccessRecord::read("2 later", NOW).is_err());

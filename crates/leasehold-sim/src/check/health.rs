@@ -13,7 +13,7 @@ const MAX_MESSAGE_DELAY: Duration = Duration::from_secs(25);
 const SLOT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a restarted Redlock server does not vote: `1.01 × max_ttl + 1 s`.
-const QUARANTINE_DURATION: Duration = Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
+const QUARANTINE_DELAY: Duration = Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
 
 /// A store is healthy only if this many round trips fit into a heartbeat interval.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
@@ -175,7 +175,7 @@ impl Checker<'_> {
             let is_served = faults_end <= wait.start && attempt.granted().is_some();
             (at <= wait.end || is_served && is_running).then_some(at)
         });
-        contacts.min().map_or(MAX_TIME, |at| at + QUARANTINE_DURATION + heartbeat + self.slack())
+        contacts.min().map_or(MAX_TIME, |at| at + QUARANTINE_DELAY + heartbeat + self.slack())
     }
 
     fn impact(&self, fault: &Fault) -> Impact {

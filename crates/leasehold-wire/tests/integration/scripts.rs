@@ -17,8 +17,8 @@ use std::time::{Duration, SystemTime};
 
 /// Requests are sent only in the first part of each window, and leases expire only in the middle of
 /// one. It is therefore certain whether a lease has expired when a request arrives.
-const WINDOW_DURATION: Duration = Duration::from_millis(60);
-const REQUEST_PERIOD: Duration = Duration::from_millis(12);
+const WINDOW_INTERVAL: Duration = Duration::from_millis(60);
+const MAX_SEND_DELAY: Duration = Duration::from_millis(12);
 const WINDOW_COUNT: u128 = 40;
 
 const CLIENTS: u64 = 3;
@@ -158,19 +158,19 @@ impl RandomWalk {
 
     /// Returns false if the machine was too slow to know which replies are correct.
     fn run(mut self) -> bool {
-        let first = now().as_nanos() / WINDOW_DURATION.as_nanos() + 1;
+        let first = now().as_nanos() / WINDOW_INTERVAL.as_nanos() + 1;
         for window in first..first + WINDOW_COUNT {
             let start =
-                Duration::from_nanos(u64::try_from(window * WINDOW_DURATION.as_nanos()).unwrap());
+                Duration::from_nanos(u64::try_from(window * WINDOW_INTERVAL.as_nanos()).unwrap());
             sleep(start.saturating_sub(now()));
             for _ in 0..12 {
                 let sent_at = now();
-                if sent_at >= start + REQUEST_PERIOD {
+                if sent_at >= start + MAX_SEND_DELAY {
                     break;
                 }
                 let step = catch_unwind(AssertUnwindSafe(|| self.step(to_instant(sent_at))));
                 // If the machine stalled, a lease may have expired before the request arrived.
-                if now() >= start + REQUEST_PERIOD * 2 {
+                if now() >= start + MAX_SEND_DELAY * 2 {
                     return false;
                 }
                 step.unwrap_or_else(|panic| resume_unwind(panic));
@@ -368,12 +368,12 @@ impl RandomWalk {
 
     /// Returns whole windows minus a half, so that a lease expires between two request periods.
     fn random_duration(&mut self) -> Duration {
-        WINDOW_DURATION * (1 + self.random(4) as u32) - WINDOW_DURATION / 2
+        WINDOW_INTERVAL * (1 + self.random(4) as u32) - WINDOW_INTERVAL / 2
     }
 
     fn terms(&mut self) -> LeaseTerms {
         let (lock_delay, place_margin) =
-            (WINDOW_DURATION * self.random(3) as u32, WINDOW_DURATION * self.random(2) as u32);
+            (WINDOW_INTERVAL * self.random(3) as u32, WINDOW_INTERVAL * self.random(2) as u32);
         LeaseTerms {
             ttl: self.random_duration(),
             lock_delay,

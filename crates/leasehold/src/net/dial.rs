@@ -25,9 +25,10 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The total time limit for connecting, even if it makes steady progress.
 pub(crate) const MAX_CONNECT_DURATION: Duration = Duration::from_secs(30);
 
-/// TCP keepalive: idle time, probe interval and probe count. Load balancers silently drop
-/// connections that are idle for a few minutes.
-const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration::from_secs(5), 3);
+/// Load balancers silently drop connections that are idle for a few minutes.
+const KEEPALIVE_DELAY: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// How long the system retransmits unacknowledged data before it drops the connection. This also
 /// applies after the socket was closed or its process was killed, so that an abandoned claim cannot
@@ -58,12 +59,11 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 
 /// Keeps an idle connection alive, and closes it soon after the peer is gone.
 fn set_keepalive(socket: &TcpStream) -> io::Result<()> {
-    let (idle, interval, count) = KEEP_ALIVE;
     sockopt::set_socket_keepalive(socket, true)?;
     // Some systems have fixed timings.
-    let _ = sockopt::set_tcp_keepidle(socket, idle);
-    let _ = sockopt::set_tcp_keepintvl(socket, interval);
-    let _ = sockopt::set_tcp_keepcnt(socket, count);
+    let _ = sockopt::set_tcp_keepidle(socket, KEEPALIVE_DELAY);
+    let _ = sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL);
+    let _ = sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES);
     Ok(())
 }
 

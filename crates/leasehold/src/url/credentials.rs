@@ -121,7 +121,7 @@ const CACHE_TTL: Duration = Duration::from_millis(250);
 
 /// How long rejected credentials count as an outage: a store may change a password before the
 /// provider has the new one.
-const GRACE_PERIOD: Duration = Duration::from_secs(30);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Supplies the credentials for each new connection. By default, those of the URL apply.
 #[derive(Clone, Default)]
@@ -181,7 +181,8 @@ impl CredentialSource {
         let (now, mut state) = (calls.runtime.now(), calls.state.locked());
         match login {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
-                let in_grace = now.since(*state.rejected_since.get_or_insert(now)) < GRACE_PERIOD;
+                let in_grace =
+                    now.since(*state.rejected_since.get_or_insert(now)) < ROTATION_TIMEOUT;
                 let kind = if in_grace { ErrorKind::Unavailable } else { ErrorKind::Permission };
                 Err(match &state.failure {
                     Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),

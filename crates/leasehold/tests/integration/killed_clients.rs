@@ -14,8 +14,8 @@ const JOB_VAR: &str = "LEASEHOLD_TEST_DEATH";
 const TTL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The documented allowance for scheduling delays, and an extra one for a busy machine.
-const RECOVERY_MARGIN: Duration = Duration::from_millis(250);
-const BUSY_MARGIN: Duration = Duration::from_millis(1_500);
+const MAX_WAKE_DELAY: Duration = Duration::from_millis(250);
+const MAX_LOAD_DELAY: Duration = Duration::from_millis(1_500);
 
 #[test]
 #[ignore = "the entry point of a child process"]
@@ -121,9 +121,9 @@ fn check_holder_recovery(url: &str) {
     let mut delays: Vec<Duration> = threads.into_iter().map(|it| it.join().unwrap()).collect();
     delays.sort_unstable();
     println!("recovery times: {delays:?}");
-    let limit = TTL + HEARTBEAT_INTERVAL + RECOVERY_MARGIN;
+    let limit = TTL + HEARTBEAT_INTERVAL + MAX_WAKE_DELAY;
     assert!(delays[delays.len() / 2] <= limit, "the median of {delays:?}");
-    assert!(delays.iter().all(|delay| *delay <= limit + BUSY_MARGIN), "{delays:?}");
+    assert!(delays.iter().all(|delay| *delay <= limit + MAX_LOAD_DELAY), "{delays:?}");
 }
 
 #[cfg(feature = "redis")]
@@ -173,7 +173,7 @@ fn check_waiter_recovery(url: &str, count_requests: impl Fn() -> u64) {
         let (guard, granted_at) = waiting.await.unwrap();
         let (requests, delay) = (count_requests() - before, granted_at - start);
         println!("behind a dead waiter: {delay:?}, {requests} requests");
-        assert!(delay <= HEARTBEAT_INTERVAL * 3 + RECOVERY_MARGIN + BUSY_MARGIN, "{delay:?}");
+        assert!(delay <= HEARTBEAT_INTERVAL * 3 + MAX_WAKE_DELAY + MAX_LOAD_DELAY, "{delay:?}");
         // Heartbeats, registry writes, and requests while the dead waiter expires.
         assert!(requests <= 40, "{requests} requests in {delay:?}");
         guard.release().await.unwrap();

@@ -16,16 +16,16 @@ use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const ROUND_TRIP_TIME: Duration = Duration::from_millis(300);
+const ROUND_TRIP_DELAY: Duration = Duration::from_millis(300);
 
-const OUTAGE_DURATION: Duration = Duration::from_secs(15);
+const RECOVERY_DELAY: Duration = Duration::from_secs(15);
 
 /// Longer than any step takes on a busy machine.
 const MAX_WAIT: Duration = Duration::from_secs(90);
 
 /// Checks a store whose `url` points to the proxies.
 async fn check_store(url: &str, proxies: &[Proxy]) {
-    proxies.iter().for_each(|proxy| proxy.set_delay(ROUND_TRIP_TIME / 2));
+    proxies.iter().for_each(|proxy| proxy.set_delay(ROUND_TRIP_DELAY / 2));
     let client = connect(url).await;
     check_two_locks(&client).await;
     #[cfg(target_os = "linux")]
@@ -34,7 +34,7 @@ async fn check_store(url: &str, proxies: &[Proxy]) {
 
     let guard = acquire_as_waiter(&client, &connect(url).await).await;
     proxies.iter().for_each(|proxy| proxy.black_hole(true));
-    sleep(OUTAGE_DURATION).await;
+    sleep(RECOVERY_DELAY).await;
     proxies.iter().for_each(|proxy| proxy.black_hole(false));
     wait_for_renewal(guard).await;
 }
@@ -47,7 +47,7 @@ async fn connect(url: &str) -> Client {
                 Ok(client) => return client,
                 Err(error) => println!("{error}"),
             }
-            sleep(ROUND_TRIP_TIME).await;
+            sleep(ROUND_TRIP_DELAY).await;
         }
     };
     timeout(MAX_WAIT, attempts).await.expect("the client connects")
@@ -88,7 +88,7 @@ async fn acquire_as_waiter(client: &Client, holder: &Client) -> Guard {
 }
 
 async fn wait_for_renewal(guard: Guard) {
-    while guard.remaining() < OUTAGE_DURATION + Duration::from_secs(1) {
+    while guard.remaining() < RECOVERY_DELAY + Duration::from_secs(1) {
         assert_ne!(guard.state(), GuardState::Lost);
         sleep(Duration::from_millis(50)).await;
     }
@@ -188,7 +188,7 @@ async fn sqlite_survives_outage() {
     let blocker = rusqlite::Connection::open(&file).unwrap();
     blocker.busy_timeout(MAX_WAIT).unwrap();
     blocker.execute_batch("BEGIN IMMEDIATE").unwrap();
-    sleep(OUTAGE_DURATION).await;
+    sleep(RECOVERY_DELAY).await;
     drop(blocker);
 
     wait_for_renewal(guard).await;

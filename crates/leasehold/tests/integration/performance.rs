@@ -179,7 +179,7 @@ fn hold_entry(n: u64) -> Change {
     }
 }
 
-const HOLD_TIME: Duration = Duration::from_millis(20);
+const RELEASE_DELAY: Duration = Duration::from_millis(20);
 
 /// Measures hand-offs through a list and `BLPOP`. No hand-off through this server can be faster.
 async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
@@ -197,7 +197,7 @@ async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
     });
     let mut latencies = Vec::new();
     for _ in 0..count {
-        tokio::time::sleep(HOLD_TIME).await;
+        tokio::time::sleep(RELEASE_DELAY).await;
         let start = clock::now();
         let _: redis::Value =
             redis::cmd("RPUSH").arg("baton").arg("x").query_async(&mut sender).await.unwrap();
@@ -220,7 +220,7 @@ async fn lock_hand_offs(url: &str, count: usize) -> Vec<u64> {
             let guard = next.acquire().await.unwrap();
             grant_tx.send((clock::now(), guard)).unwrap();
         });
-        tokio::time::sleep(HOLD_TIME).await;
+        tokio::time::sleep(RELEASE_DELAY).await;
         let start = clock::now();
         held.release().await.unwrap();
         let (granted_at, guard) = grant_rx.recv().await.unwrap();

@@ -442,13 +442,13 @@ fn blocked_worker_thread_does_not_delay_other_requests() {
         for round in 0..5 {
             slowest =
                 slowest.max(tokio::spawn(slowest_acquire(client.clone(), round)).await.unwrap());
-            sleep(BLOCK_TIME).await;
+            sleep(UNBLOCK_DELAY).await;
         }
-        assert!(slowest < BLOCK_TIME / 5 * 4, "{slowest:?}");
+        assert!(slowest < UNBLOCK_DELAY / 5 * 4, "{slowest:?}");
     });
 }
 
-const BLOCK_TIME: Duration = Duration::from_millis(800);
+const UNBLOCK_DELAY: Duration = Duration::from_millis(800);
 
 /// Spawns acquires on one worker, before and after a task that blocks it. Returns the longest time.
 async fn slowest_acquire(client: Client, round: u32) -> Duration {
@@ -463,7 +463,7 @@ async fn slowest_acquire(client: Client, round: u32) -> Duration {
             elapsed
         }));
         if n == 4 {
-            tokio::spawn(async { std::thread::sleep(BLOCK_TIME) });
+            tokio::spawn(async { std::thread::sleep(UNBLOCK_DELAY) });
         }
     }
     let mut slowest = Duration::ZERO;

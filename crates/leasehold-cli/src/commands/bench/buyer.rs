@@ -23,7 +23,7 @@ use tokio::time::sleep;
 /// The hidden subcommand that starts a buyer process: `leasehold __buyers FD`.
 pub const SUBCOMMAND: &str = "__buyers";
 
-const THINK_TIME: Duration = Duration::from_millis(2);
+const THINK_DELAY: Duration = Duration::from_millis(2);
 
 /// Runs a buyer process until the parent closes the socket or dies.
 pub fn main(args: &[OsString]) -> ExitCode {
@@ -139,7 +139,7 @@ impl ShopConnection {
         if stock == 0 {
             return false;
         }
-        sleep(THINK_TIME).await;
+        sleep(THINK_DELAY).await;
         if !hold.is_held() {
             return true;
         }

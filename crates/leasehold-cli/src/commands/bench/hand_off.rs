@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 /// How long the lock stays held after the other client has queued, so that it really waits.
-const HOLD_TIME: Duration = Duration::from_millis(3);
+const RELEASE_DELAY: Duration = Duration::from_millis(3);
 
 /// Runs the measurement.
 ///
@@ -69,7 +69,7 @@ impl HandOffTest {
             while client.inspect(lock.resource()).await?.waiters.is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
-            sleep(HOLD_TIME).await;
+            sleep(RELEASE_DELAY).await;
             if let Some(hold_id) = hold_id {
                 self.check.leave(hold_id, &guard);
             }

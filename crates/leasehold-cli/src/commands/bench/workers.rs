@@ -18,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long requests in flight may take at the end. A dropped request is withdrawn in the
 /// background, which is slower.
-const GRACE_PERIOD: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Signals the start and the end of the measurement to a client.
 #[derive(Clone, Debug)]
@@ -32,11 +32,11 @@ enum Phase {
 }
 
 impl PhaseSignal {
-    /// Waits until `GRACE_PERIOD` after the end, when pending requests may be dropped. Cancel safe.
+    /// Waits until `DRAIN_TIMEOUT` after the end, when pending requests may be dropped. Cancel safe.
     pub async fn grace_expired(&mut self) {
         // If the sender is gone, the measurement has finished too.
         let _ = self.0.wait_for(|phase| *phase == Phase::Finished).await;
-        sleep(GRACE_PERIOD).await;
+        sleep(DRAIN_TIMEOUT).await;
     }
 
     /// True once the measurement has finished.

@@ -12,7 +12,7 @@ use std::time::Duration;
 const MIN_WAIT_TIME: Duration = Duration::from_secs(10);
 
 /// The tolerance when the start times of two claims are compared.
-const START_MARGIN: Duration = Duration::from_millis(500);
+const MAX_START_SKEW: Duration = Duration::from_millis(500);
 
 /// A waiter, and the holder that it waits for.
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +112,7 @@ impl<'h> WaitGraph<'h> {
                 client_id(holder).filter(|&owner| is_alive && Some(owner) != client_id(waiter))?;
             let blocks = |&&next: &&usize| {
                 self.waits[next].is_stuck
-                    && holder.began <= self.waits[next].waiter.began + START_MARGIN
+                    && holder.began <= self.waits[next].waiter.began + MAX_START_SKEW
             };
             Some((holder, *self.blocking.get(&owner)?.iter().find(blocks)?))
         };

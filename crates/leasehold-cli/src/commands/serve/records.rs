@@ -18,21 +18,21 @@ use std::time::Duration;
 const MIN_LONG_QUEUE: usize = 10;
 
 /// A longer hand-off or listing is slow. Waiters send a heartbeat within this time.
-const SLOW_TIME: Duration = Duration::from_secs(2);
+const MAX_NORMAL_DELAY: Duration = Duration::from_secs(2);
 
 /// A shorter hold is never reported as too long.
-const LONG_HOLD_TIME: Duration = Duration::from_secs(30);
+const MIN_LONG_HOLD_TIME: Duration = Duration::from_secs(30);
 
 /// A hold is too long if it exceeds the lock's 99th percentile by this factor.
 const LONG_HOLD_FACTOR: u32 = 3;
 
 const MIN_SAMPLES: u64 = 5;
 
-/// A lock with this many holds, nearly all shorter than [`LONG_HOLD_TIME`], is not an election.
+/// A lock with this many holds, nearly all shorter than [`MIN_LONG_HOLD_TIME`], is not an election.
 const MIN_BRIEF_HOLDS: u64 = 20;
 
 /// A lease with less time left may expire between two polls at the idle interval.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(3);
+const MIN_SAFE_LEASE_LEFT: Duration = Duration::from_secs(3);
 
 /// The state that is restored from a history file.
 #[derive(Debug, Default)]
@@ -149,13 +149,13 @@ impl Records {
     pub fn is_urgent(&self) -> bool {
         let mut holds = self.tracker.locks().flat_map(|(_, lock)| &lock.holds);
         self.down.is_some()
-            || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < EXPIRY_MARGIN))
+            || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < MIN_SAFE_LEASE_LEFT))
     }
 
     /// Returns true if listing the locks takes too long to do it for each scrape.
     pub fn is_slow(&self) -> bool {
         let elapsed = self.last_poll.map(|(time, _)| time.received - time.requested);
-        self.progress.is_some() || elapsed.is_some_and(|elapsed| elapsed > SLOW_TIME)
+        self.progress.is_some() || elapsed.is_some_and(|elapsed| elapsed > MAX_NORMAL_DELAY)
     }
 
     /// Counts the waiters that are not standbys: all, if the lock is usually held briefly.
@@ -164,8 +164,9 @@ impl Records {
         name: &str,
         waiters: impl Iterator<Item = &'w ClaimInfo>,
     ) -> usize {
-        let is_brief =
-            self.p99_hold_time(name, MIN_BRIEF_HOLDS).is_some_and(|usual| usual < LONG_HOLD_TIME);
+        let is_brief = self
+            .p99_hold_time(name, MIN_BRIEF_HOLDS)
+            .is_some_and(|usual| usual < MIN_LONG_HOLD_TIME);
         waiters.filter(|waiter| is_brief || self.detector.is_blocked(waiter)).count()
     }
 
@@ -273,7 +274,7 @@ impl Records {
                     format!("{} waiters", lock.waits.len()),
                 );
             }
-            if let Some(idle) = lock.idle_since.filter(|&idle| idle + SLOW_TIME <= now) {
+            if let Some(idle) = lock.idle_since.filter(|&idle| idle + MAX_NORMAL_DELAY <= now) {
                 let text = "the lock is free, but the first waiter has not acquired it".into();
                 add(IncidentKind::SlowHandOver, idle, text);
             }
@@ -283,7 +284,7 @@ impl Records {
             }
             let active = lock.holds.iter().filter(|hold| hold.info.state != ClaimState::Cooldown);
             if let Some(hold) = active.min_by_key(|hold| hold.began)
-                && hold.began + LONG_HOLD_TIME <= now
+                && hold.began + MIN_LONG_HOLD_TIME <= now
                 && let Some(usual) = self.p99_hold_time(name, MIN_SAMPLES)
                 && now - hold.began > usual * LONG_HOLD_FACTOR
                 && !may_stand_by
@@ -474,7 +475,7 @@ mod tests {
         let after = |holder, notices: &[Notice]| {
             let open_holds = records(&[(1, lock(Some(1), 0))]).open_holds();
             let saved = SavedState { open_holds, ..SavedState::default() };
-            let mut records = Records::new(SLOW_TIME, saved);
+            let mut records = Records::new(MAX_NORMAL_DELAY, saved);
             let notices = notices.iter().map(|notice| (*notice, ClaimInfo::default())).collect();
             records.update(&Snapshot { locks: lock(holder, 0), notices, ..Snapshot::default() });
             let outcomes = Vec::from_iter(records.history.bars("a").filter_map(|bar| bar.outcome));
@@ -501,7 +502,7 @@ mod tests {
         let saved = Incidents::from_saved(before.incidents.sorted().into_iter().cloned().collect());
         let outage = Some([start, seen]);
         let saved = SavedState { incidents: saved, outage, ..SavedState::default() };
-        let mut records = Records::new(SLOW_TIME, saved);
+        let mut records = Records::new(MAX_NORMAL_DELAY, saved);
 
         records.on_failure(later, later, "refused".into());
 

@@ -18,7 +18,7 @@ const MAX_ROW_CLAIMS: usize = 3;
 
 const MAX_INCIDENTS: usize = 30;
 
-const LOSS_BADGE_DURATION: Duration = Duration::from_secs(600);
+const LOSS_BADGE_TTL: Duration = Duration::from_secs(600);
 
 /// The number of holders and of waiters that the page of a lock shows.
 const MAX_CLAIMS: usize = 200;
@@ -97,7 +97,7 @@ impl<'r> Overview<'r> {
     pub fn new(records: &'r Records, query: &RowQuery) -> Overview<'r> {
         let now = records.last_poll.map_or(Duration::ZERO, |(time, _)| time.received);
         let sorted = records.incidents.sorted();
-        let cutoff = millis(now.saturating_sub(LOSS_BADGE_DURATION));
+        let cutoff = millis(now.saturating_sub(LOSS_BADGE_TTL));
         let mut worst: HashMap<&str, IncidentKind> = HashMap::new();
         let has_badge = |it: &&&Incident| it.is_now || it.kind.is_instant() && it.to > cutoff;
         for incident in sorted.iter().filter(has_badge) {

@@ -172,7 +172,7 @@ fn start_keeper(
         deadline_ns: set.next_deadline().1.as_nanos(),
         times: KillTimes::for_ttl(
             shortest_ttl,
-            plan.grace.unwrap_or(KillTimes::DEFAULT_GRACE_PERIOD),
+            plan.grace.unwrap_or(KillTimes::DEFAULT_KILL_DELAY),
         ),
         kill_on_loss: plan.kill_on_loss,
         max_runtime: plan.max_runtime,

@@ -121,7 +121,7 @@ struct CachedLease {
 }
 
 /// A record outlives its holders' leases by at least this, so that waiters see the expiry first.
-const RETENTION_MARGIN: Duration = Duration::from_secs(2);
+const MIN_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
@@ -165,7 +165,7 @@ impl Etcd {
             }
         };
         let keep_secs =
-            ((duration + RETENTION_MARGIN).as_secs_f64().ceil() as u64).next_power_of_two();
+            ((duration + MIN_DELETE_DELAY).as_secs_f64().ceil() as u64).next_power_of_two();
         let (mut lease_cache, now) = (self.lease_cache.lock().await, self.runtime.now());
         if let Some(cached) = lease_cache
             .get(&keep_secs)

@@ -6,7 +6,7 @@
 //! client revokes a timer or keeps it alive.
 
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
-use super::{Etcd, RETENTION_MARGIN, grant_lease, put, time_to_live};
+use super::{Etcd, MIN_DELETE_DELAY, grant_lease, put, time_to_live};
 use crate::engines::record::leases;
 use crate::engines::record::stamps::{self, Stamp};
 use crate::engines::record::store::{Stored, TIME_ZERO};
@@ -63,7 +63,7 @@ impl Etcd {
         };
         // Safe: the times in `text` count from before this request, and the timer starts after it.
         let ttl =
-            Duration::from_secs((last_end.since(TIME_ZERO) + delay + RETENTION_MARGIN).as_secs());
+            Duration::from_secs((last_end.since(TIME_ZERO) + delay + MIN_DELETE_DELAY).as_secs());
         let id = grant_lease(&*self.link.session().await?, ttl.as_secs().cast_signed()).await?.id;
         for (lease, end) in ends {
             stamps::write(text, lease, Stamp::Timer { id, early: (TIME_ZERO + ttl).since(end) });

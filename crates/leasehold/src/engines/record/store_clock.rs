@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// A store truncates timestamps to seconds, and its servers' clocks may differ by one more second.
-const STAMP_MARGIN: Duration = Duration::from_secs(2);
+const MAX_STAMP_ERROR: Duration = Duration::from_secs(2);
 
 /// How long a reading is used. The clock is read at most once in this period.
 const MAX_READING_AGE: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ impl StoreClock {
         let date_ahead =
             recent(MAX_OFFSET_AGE).map_or(Duration::ZERO, |reading| reading.date_ahead);
         let likely_now = date.before(date_ahead).max(now);
-        StoreTimes { written: written.map(|written| written + STAMP_MARGIN), now, likely_now }
+        StoreTimes { written: written.map(|written| written + MAX_STAMP_ERROR), now, likely_now }
     }
 
     /// Reads the clock with `probe`, unless there was a recent attempt; waits for one in progress.
@@ -81,7 +81,7 @@ impl StoreClock {
             _ => return,
         };
         let date_ahead =
-            Some(http.server_time().since(stamp)).filter(|ahead| *ahead > STAMP_MARGIN);
+            Some(http.server_time().since(stamp)).filter(|ahead| *ahead > MAX_STAMP_ERROR);
         let (seen_at, date_ahead) = (http.runtime().now(), date_ahead.unwrap_or_default());
         *self.last_reading.locked() = Some(Reading { stamp, seen_at, date_ahead });
     }
@@ -104,7 +104,7 @@ pub(crate) fn diagnose(
     let direction = if ahead.is_zero() { "behind" } else { "ahead of" };
     let seconds = ahead.max(behind).as_secs();
     let observed = format!("the Date header is {seconds} s {direction} the store's clock");
-    if Duration::from_secs(seconds) <= STAMP_MARGIN {
+    if Duration::from_secs(seconds) <= MAX_STAMP_ERROR {
         return Finding::ok(id, "the store's clock and its Date header agree", observed);
     }
     Finding::warning(id, "a proxy in front of the store has a wrong clock", observed)

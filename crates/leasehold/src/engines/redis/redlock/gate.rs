@@ -15,7 +15,7 @@ use leasehold_wire::{ClaimOutcome, Push, ReleaseOutcome, release, slot};
 use std::time::Duration;
 
 /// How long after one server reported a release the others may still be about to receive it.
-const RELEASE_SKEW_MARGIN: Duration = Duration::from_millis(100);
+const MAX_RELEASE_SKEW: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Gate {
@@ -118,7 +118,7 @@ impl Quorum {
     /// True if the lock was just released, so a server that voted no may soon vote yes.
     pub(super) fn was_just_released(&self, claim: ClaimId) -> bool {
         let freed_at = self.claims().get(&claim).and_then(|open| open.gate.freed_at);
-        freed_at.is_some_and(|at| self.runtime.now().since(at) < RELEASE_SKEW_MARGIN)
+        freed_at.is_some_and(|at| self.runtime.now().since(at) < MAX_RELEASE_SKEW)
     }
 
     /// Releases the gate, or the claim's queue entry. Returns `None` if the claim was not at the

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How late the server's reply may arrive after its wait has timed out.
-const REPLY_MARGIN: Duration = Duration::from_secs(1);
+const MAX_REPLY_DELAY: Duration = Duration::from_secs(1);
 
 /// The most time that is reserved for a reply to travel back.
 const MAX_REPLY_LATENCY: Duration = Duration::from_millis(200);
@@ -110,7 +110,7 @@ impl Node {
             let conn = self.lazy_conn(ConnKind::Durability).await?;
             self.write_and_wait(&conn, &batch, deadline).await
         };
-        let confirmed = self.runtime.timeout_at(deadline + REPLY_MARGIN, confirmed).await;
+        let confirmed = self.runtime.timeout_at(deadline + MAX_REPLY_DELAY, confirmed).await;
         let confirmed = confirmed.unwrap_or_else(|| {
             Err(Error::unavailable("the server did not confirm in time that the lock is durable"))
         });
@@ -146,7 +146,7 @@ impl Node {
         required: u8,
         timeout: Duration,
     ) -> Result<BatchResults, Error> {
-        let deadline = self.runtime.now() + timeout + REPLY_MARGIN;
+        let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
         let (mut commands, wait) =
             (write_commands(batch), wait_cmd("WAIT", &[required.into()], timeout));
         commands.push(cmd("INFO").arg("replication").clone());
@@ -180,7 +180,8 @@ impl Node {
         batch: &[Unconfirmed],
         timeout: Duration,
     ) -> Result<BatchResults, Error> {
-        let (space, deadline) = (&self.target.space, self.runtime.now() + timeout + REPLY_MARGIN);
+        let (space, deadline) =
+            (&self.target.space, self.runtime.now() + timeout + MAX_REPLY_DELAY);
         let wait = |timeout| wait_cmd("WAITAOF", &[1, 0], timeout);
         let mut commands = write_commands(batch);
         // A server that cannot wait rejects this immediately.
