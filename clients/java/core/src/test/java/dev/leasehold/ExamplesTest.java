@@ -76,10 +76,14 @@ class ExamplesTest extends Fixture {
     blocks.add(blocks("docs/getting-started/quick-start.md").get(0));
     String body = String.join("", blocks.stream().map(block -> "{\n" + block + "}\n").toList());
     Path source = directory.resolve("Snippet.java");
-    Files.writeString(
-        source, SNIPPET.formatted(body).replace("redis://localhost", closing(Redis.start()).url()));
+    Files.writeString(source, program(body, closing(Redis.start()).url()));
 
     start(Child.java(source.toString())).expect("finished");
+  }
+
+  /** Returns a class {@code Snippet} that runs the statements, and then prints "finished". */
+  static String program(String statements, String url) {
+    return SNIPPET.formatted(statements).replace("redis://localhost", url);
   }
 
   static List<String> blocks(String document) throws IOException {

@@ -89,29 +89,19 @@ class LongTest extends Fixture {
     assertThat(dependency.find()).isTrue();
     Files.writeString(
         project.resolve("pom.xml"), PROJECT.formatted(buildJars().toUri(), dependency.group()));
-    String quickStart =
-        ExamplesTest.blocks("docs/clients/java.md")
-            .get(0)
-            .replace("redis://localhost", Redis.shared().url());
+    String quickStart = ExamplesTest.blocks("docs/clients/java.md").get(0);
     Files.writeString(
-        project.resolve("src/main/java/Main.java"),
-        """
-        import static java.util.concurrent.TimeUnit.*;
-        import dev.leasehold.*;
-        class Main {
-          static void pay(long token) { System.out.println("paid"); }
-          public static void main(String[] args) throws Exception { %s }
-        }
-        """
-            .formatted(quickStart));
+        project.resolve("src/main/java/Snippet.java"),
+        ExamplesTest.program(quickStart, Redis.shared().url()));
 
     maven(project, "compile", "dependency:copy-dependencies");
 
     ProcessBuilder main =
-        Child.java("-cp", "target/classes:target/dependency/*", "Main").directory(project.toFile());
+        Child.java("-cp", "target/classes:target/dependency/*", "Snippet")
+            .directory(project.toFile());
     main.environment().remove("LEASEHOLD_PROGRAM");
     main.environment().put("PATH", directory.toString());
-    start(main).expect("paid");
+    start(main).expect("finished");
   }
 
   /** Builds a Maven repository from a copy of the sources, as a release does. */
