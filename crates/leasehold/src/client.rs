@@ -543,7 +543,7 @@ impl ClientBuilder {
         }
         let open = |context: Context| async move {
             let source = match provider {
-                Some(provider) => CredentialSource::start(provider, &context.world).await?,
+                Some(provider) => CredentialSource::start(provider, context.runtime()).await?,
                 None => CredentialSource::default(),
             };
             let credentials = source.clone();

@@ -44,12 +44,19 @@ pub struct AccessRequest {
     pub number: u64,
     /// The name of the client's first store. Clients with different names form separate groups.
     pub first: Arc<str>,
-    /// The requested change.
+    #[doc(hidden)]
     pub wish: AccessOperation,
     /// How long an access lease lasts.
     pub span: Duration,
     /// Changes when the database fails over. Empty if the database cannot report that.
     pub history: Arc<str>,
+}
+
+impl AccessRequest {
+    /// The requested change.
+    pub fn operation(&self) -> AccessOperation {
+        self.wish
+    }
 }
 
 /// A change that a process requests from the access record.
@@ -143,7 +150,7 @@ impl AccessRecord {
         // Ignore a request that arrives after a later one from the same client.
         if own_index.is_none_or(|at| self.clients[at].number < request.number) {
             self.detect_failover(now, request);
-            match request.wish {
+            match request.operation() {
                 AccessOperation::Join { store, either } => {
                     own_index.map(|at| self.clients.swap_remove(at));
                     if now >= self.closed_until && self.try_admit(request, store, either) {

@@ -99,7 +99,7 @@ impl AccessRecord {
 impl AccessRequest {
     /// Encodes this request as a line to append to the record's text, after `+OFFSET `.
     pub fn line(&self) -> String {
-        let operation = match self.wish {
+        let operation = match self.operation() {
             AccessOperation::Join { store, either: false } => format!("{}", to_digit(store)),
             AccessOperation::Join { store, either: true } => format!("{}?", to_digit(store)),
             AccessOperation::Renew { epoch } => format!("r{epoch}"),

@@ -8,13 +8,13 @@
 //! use leasehold::conformance::{Pending, SUITES, Store};
 //! use leasehold::engine::{Context, Engine};
 //! use leasehold::engines::memory::MemoryStore;
-//! use leasehold::runtime::World;
+//! use leasehold::runtime::Runtime;
 //! use std::sync::Arc;
 //!
-//! struct Fixture(MemoryStore, World);
+//! struct Fixture(MemoryStore, Runtime);
 //!
 //! impl Store for Fixture {
-//!     fn world(&self) -> &World {
+//!     fn world(&self) -> &Runtime {
 //!         &self.1
 //!     }
 //!     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
@@ -24,7 +24,7 @@
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let fixture = Fixture(MemoryStore::new(), World::with_thread("conformance")?);
+//! let fixture = Fixture(MemoryStore::new(), Runtime::with_thread("conformance")?);
 //! let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 //! for (name, suite) in SUITES.iter().filter(|(name, _)| name.starts_with("exclusion::")) {
 //!     println!("{name}");

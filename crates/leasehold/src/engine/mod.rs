@@ -366,7 +366,7 @@ impl ClientInfo {
 /// The parameters that the library passes to an engine when it opens it.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// Clock, timers, threads and randomness.
+    #[doc(hidden)]
     pub world: Runtime,
     /// The client id, which forms half of each of its claim ids.
     pub client: u64,
@@ -377,6 +377,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// Clock, timers, threads and randomness.
+    pub fn runtime(&self) -> &Runtime {
+        &self.world
+    }
+
     /// The client info that `list` and `inspect` show.
     pub fn client_info(&self) -> &ClientInfo {
         &self.about

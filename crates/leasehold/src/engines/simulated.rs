@@ -77,7 +77,8 @@ pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engin
     let claims = Claims::new(context.events.clone());
     let opener =
         |listener| Arc::new(SimulatedOpener { url: url.into(), listener, claims: claims.clone() });
-    let batcher = Batcher::new(opener(Some(context.client)), opener(None), &context.world, &claims);
+    let batcher =
+        Batcher::new(opener(Some(context.client)), opener(None), context.runtime(), &claims);
     batcher.link().session().await?;
     Ok(RecordEngine::start(SimulatedDatabase { batcher }, &context, claims))
 }

@@ -456,7 +456,7 @@ async fn guard_reports_doubt_while_driver_thread_is_blocked() {
     let store = MemoryStore::new();
     let ((runtime_tx, runtime_rx), engine_store) = (channel(), store.clone());
     let engine = |context: leasehold::engine::Context| async move {
-        runtime_tx.send(context.world.clone()).unwrap();
+        runtime_tx.send(context.runtime().clone()).unwrap();
         Ok(engine_store.engine(context))
     };
     let client = Client::builder().connect_with(engine).await.unwrap();
@@ -528,7 +528,7 @@ async fn claim_executed_after_timeout_is_released() {
 async fn cancelled_connect_leaks_no_thread() {
     let (sender, runtime_rx) = channel();
     let engine = |context: leasehold::engine::Context| async move {
-        sender.send(context.world).unwrap();
+        sender.send(context.runtime().clone()).unwrap();
         std::future::pending().await
     };
     assert!(

@@ -68,9 +68,9 @@ pub(crate) async fn connect_as(
     let claims = Claims::new(context.events.clone());
     let tag_error = |error: Error| error.with_engine(Etcd::NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
-    let link = Link::new(Arc::new(opener), &context.world, claims.clone());
+    let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
     link.session().await.map_err(tag_error)?;
-    let runtime = context.world.clone();
+    let runtime = context.runtime().clone();
     let (leases, lease_cache) = (LeaseTracker::default(), Mutex::default());
     let (client, timers, in_flight) =
         (context.client, TimerBudget::new(runtime.now()), AtomicUsize::new(0));
@@ -89,7 +89,7 @@ fn parse_url(
     let prefix = parsed.get("prefix").unwrap_or("leasehold/").to_owned();
     let inbox = inbox_key(&prefix, context.client);
     let inbox = WatchedInbox { key: inbox, claims: claims.clone() };
-    Ok((EtcdOpener::new(&parsed, credentials, inbox, &context.world)?, prefix))
+    Ok((EtcdOpener::new(&parsed, credentials, inbox, context.runtime())?, prefix))
 }
 
 /// Returns the servers and the prefix of a URL, without connecting.

@@ -180,7 +180,7 @@ impl Shared {
         if let Ok(reply) = &reply {
             state.lease.on_reply(request.number, reply, self.params.timing, timeouts.access_lease);
             self.schedule_failback(&mut state, reply);
-            match request.wish {
+            match request.operation() {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
                 AccessOperation::Leave => (state.registered_until, due) = (now, now),
                 _ => state.registered_until = now,
@@ -213,8 +213,11 @@ impl Shared {
         deadline: Instant,
     ) -> Result<AccessReply, Error> {
         let Some(database) = self.second.get() else { return Err(Error::unanswered()) };
-        let linger =
-            if request.wish == AccessOperation::Leave { self.linger_request() } else { None };
+        let linger = if request.operation() == AccessOperation::Leave {
+            self.linger_request()
+        } else {
+            None
+        };
         let linger = linger.map(|linger| database.access(linger, deadline));
         let reply = database.access(request.clone(), deadline);
         let reply = async move {

@@ -96,7 +96,7 @@ impl FallbackEngine {
         context: Context,
         open_second: impl FnOnce(Context) -> EngineFuture<Arc<dyn Engine>>,
     ) -> Result<Arc<dyn Engine>, Error> {
-        let now = context.world.now();
+        let now = context.runtime().now();
         let state = State {
             lease: AccessLease::default(),
             health: Health::Up,

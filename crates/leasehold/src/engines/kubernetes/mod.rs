@@ -53,9 +53,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let address = cluster::parse_url(url).map_err(tag_error)?;
     let cluster = Cluster::find(&address).map_err(tag_error)?;
     let shared = Arc::new(Namespace {
-        api: Api::new(cluster, &context.world).map_err(tag_error)?,
+        api: Api::new(cluster, context.runtime()).map_err(tag_error)?,
         lease_names: address.lease_names,
-        runtime: context.world.clone(),
+        runtime: context.runtime().clone(),
         leases: LeaseTracker::default(),
         clock: StoreClock::default(),
         has_timestamps: OnceLock::new(),
@@ -63,9 +63,13 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         watches: LeaseWatches::default(),
     });
     let (cloned, read_only) = (Arc::clone(&shared), context.events.is_read_only());
-    http::open(&context.world, || false, async move { check_access(&cloned.api, read_only).await })
-        .await
-        .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
+    http::open(
+        context.runtime(),
+        || false,
+        async move { check_access(&cloned.api, read_only).await },
+    )
+    .await
+    .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }

@@ -50,10 +50,11 @@ pub(crate) async fn connect_with_credentials(
 ) -> Result<Arc<dyn Engine>, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
     let target = Target { credentials, ..target };
-    let opener = Arc::new(MysqlOpener::new(target, &context.world, context.events.is_read_only()));
+    let opener =
+        Arc::new(MysqlOpener::new(target, context.runtime(), context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
     let store =
-        Mysql { batcher: Batcher::new(Arc::clone(&opener), opener, &context.world, &claims) };
+        Mysql { batcher: Batcher::new(Arc::clone(&opener), opener, context.runtime(), &claims) };
     store.batcher.link().session().await.map_err(|error| error.with_engine(Mysql::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }

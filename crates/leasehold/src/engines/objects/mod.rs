@@ -55,10 +55,10 @@ use transport::to_error;
 /// If the future is dropped, its requests stop within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let tag_error = |error: Error| error.with_engine(Objects::NAME);
-    let bucket = Bucket::new(url, &context.world).map_err(tag_error)?;
-    let probe = bucket.probe(&context.world);
+    let bucket = Bucket::new(url, context.runtime()).map_err(tag_error)?;
+    let probe = bucket.probe(context.runtime());
     let (http, read_only) = (Arc::clone(&bucket.http), context.events.is_read_only());
-    let etags = http::open(&context.world, move || http.has_responded(), async move {
+    let etags = http::open(context.runtime(), move || http.has_responded(), async move {
         if read_only { probe.check_access().await } else { probe.load_or_run().await }
     })
     .await;
@@ -66,7 +66,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
         _ => error,
     });
-    let (etags, runtime) = (etags.map_err(tag_error)?, context.world.clone());
+    let (etags, runtime) = (etags.map_err(tag_error)?, context.runtime().clone());
     let (leases, clock, versions) = Default::default();
     let objects = Objects { bucket, etags, read_only, runtime, leases, clock, versions };
     let claims = Claims::new(context.events.clone());

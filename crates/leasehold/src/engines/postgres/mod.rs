@@ -66,12 +66,12 @@ pub(crate) async fn connect_with_credentials(
     let opener = |listens| {
         let (target, claims, is_direct) =
             (Arc::clone(&target), claims.clone(), Arc::clone(&is_direct));
-        let (client, runtime) = (context.client, context.world.clone());
+        let (client, runtime) = (context.client, context.runtime().clone());
         let (schemas, created) = Default::default();
         Arc::new(PgOpener { target, claims, client, listens, is_direct, schemas, created, runtime })
     };
     let store =
-        Postgres { batcher: Batcher::new(opener(true), opener(false), &context.world, &claims) };
+        Postgres { batcher: Batcher::new(opener(true), opener(false), context.runtime(), &claims) };
     store.batcher.link().session().await.map_err(|error| error.with_engine(Postgres::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }

@@ -11,7 +11,7 @@ impl<S: RecordStore> Locks<S> {
     /// Appends the request to the record, which takes one round trip and never conflicts. Each
     /// reader replays all appended requests.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
-        if matches!(request.wish, AccessOperation::Join { .. }) {
+        if matches!(request.operation(), AccessOperation::Join { .. }) {
             request.history = S::TIMELINE_MARKER.into();
         }
         let request = &request;
@@ -22,7 +22,7 @@ impl<S: RecordStore> Locks<S> {
         }
         let read =
             AccessRequest { wish: AccessOperation::Look, history: "".into(), ..request.clone() };
-        let stored = if request.wish == AccessOperation::Look {
+        let stored = if request.operation() == AccessOperation::Look {
             self.store.load(&name).await?
         } else {
             let mut record = AccessRecord::default();

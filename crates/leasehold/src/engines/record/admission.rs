@@ -120,7 +120,7 @@ impl<S: RecordStore> Locks<S> {
             && !self.claims.open().values().any(renews)
     }
 
-    /// Notes that a renewal was handed over or answered. Ignores other requests.
+    /// Records whether a claim's renewal is pending. Ignores other requests.
     pub(crate) fn set_renewing(&self, request: &Request, is_renewing: bool) {
         if matches!(request.operation, Operation::Renew { .. })
             && let Some(open) = self.claims.open().get_mut(&request.claim)

@@ -85,7 +85,7 @@ impl<S: RecordStore> RecordEngine<S> {
         let client_line = text::client_line(context.client, context.client_info());
         let locks = Locks {
             store,
-            runtime: context.world.clone(),
+            runtime: context.runtime().clone(),
             claims,
             client_line,
             rtt: Default::default(),

@@ -59,7 +59,7 @@ impl SqliteEngine {
         if context.events.is_read_only() {
             return Ok(Arc::new(reader::ReadOnlyEngine::open(
                 Config::parse(url)?,
-                &context.world,
+                context.runtime(),
             )?));
         }
         let store = Store::open(Config::parse(url)?, &context)?;

@@ -82,7 +82,7 @@ impl Store {
             .expect("strings and a number are always JSON");
         let mut store = Store {
             config,
-            runtime: context.world.clone(),
+            runtime: context.runtime().clone(),
             boot,
             client_info,
             labels: context.events.labels().clone(),

@@ -58,12 +58,12 @@ pub(crate) async fn connect_as(
     let opener = parse_url(url, credentials, &context, claims.clone())
         .map_err(|error| error.with_engine(Zookeeper::NAME))?;
     let root = opener.root.clone();
-    let link = Link::new(Arc::new(opener), &context.world, claims.clone());
+    let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
     link.session().await.map_err(|error| error.with_engine(Zookeeper::NAME))?;
     let store = Zookeeper {
         link,
         root,
-        runtime: context.world.clone(),
+        runtime: context.runtime().clone(),
         leases: LeaseTracker::default(),
         versions: Mutex::default(),
         names: Mutex::default(),

@@ -148,7 +148,7 @@ impl ZookeeperOpener {
             client: context.client,
             last_zxid,
             claims,
-            runtime: context.world.clone(),
+            runtime: context.runtime().clone(),
             attempts: AtomicUsize::new(0),
             logins: Mutex::default(),
         })

@@ -33,7 +33,7 @@ impl NodeEventInbox {
         };
         let channel = space.channel(context.client);
         ClientContext {
-            runtime: context.world.clone(),
+            runtime: context.runtime().clone(),
             subscriber: Subscriber { channel, listener: Arc::new(listener) },
             caller_runtime: CallerRuntime::current(),
             has_connected: Arc::default(),

@@ -293,7 +293,7 @@ impl Quorum {
             Quorum {
                 members: targets.into_iter().map(new_member).collect(),
                 space,
-                runtime: context.world.clone(),
+                runtime: context.runtime().clone(),
                 events: context.events.clone(),
                 max_ttl,
                 ballots: Mutex::default(),
