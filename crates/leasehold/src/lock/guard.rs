@@ -123,7 +123,10 @@ impl Guard {
 
     /// Returns the deadline on the clock of `std`, for a timeout of your own. It is never later
     /// than [`Guard::deadline`], and has passed once the hold has ended. That clock may stop during
-    /// a suspend, so call this again for each step.
+    /// a suspend, and the result does not follow a later revocation, so call this for each step.
+    ///
+    /// Call [`Guard::check`] first: Tokio's timeouts poll their future once even after the deadline.
+    /// [`Guard::run`] does both, and also stops the work when the lock is lost.
     ///
     /// # Examples
     /// ```
@@ -131,6 +134,7 @@ impl Guard {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = leasehold::Client::connect("memory:").await?;
     /// let guard = client.mutex("order:123")?.acquire().await?;
+    /// guard.check(std::time::Duration::ZERO)?;
     /// tokio::time::timeout_at(guard.std_deadline().into(), async { /* one request */ }).await?;
     /// # Ok(())
     /// # }
