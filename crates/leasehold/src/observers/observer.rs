@@ -17,6 +17,7 @@ use std::time::Duration;
 pub trait Observer: Send + Sync {
     /// Receives one event.
     fn on_event(&self, event: &LockEvent) {
+        #[allow(deprecated)]
         self.saw(event);
     }
 
@@ -28,6 +29,7 @@ pub trait Observer: Send + Sync {
     /// client wait. Several threads may call it concurrently. The events of one claim arrive in
     /// order.
     fn is_inline(&self) -> bool {
+        #[allow(deprecated)]
         self.is_prompt()
     }
 
@@ -39,9 +41,11 @@ pub trait Observer: Send + Sync {
 
     // Observers that were written for 0.2.0 implement these two instead.
     #[doc(hidden)]
+    #[deprecated = "renamed to on_event; a call of saw does not reach an on_event"]
     fn saw(&self, _: &LockEvent) {}
 
     #[doc(hidden)]
+    #[deprecated = "renamed to is_inline"]
     fn is_prompt(&self) -> bool {
         false
     }
