@@ -11,20 +11,19 @@ pub use events::{Event, EventSender};
 pub(crate) use pending_replies::PendingReplies;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
-use crate::error::Error;
-use crate::runtime::Runtime;
+use leasehold_core::HoldPolicy;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::table::{ClaimView, HoldState};
-use leasehold_core::{
-    ClaimId, Durability, HoldPolicy, Instant, PermitRequest, ResourceName, Token,
-};
 use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
+pub use crate::error::{Error, ErrorKind};
+pub use crate::runtime::Runtime;
 pub use leasehold_core::{
-    Block, Blocker, ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, Operation, ReleaseMode,
-    ReleaseReply, RenewReply, Renewed, ReqNo, access, table,
+    Block, Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Grant, Instant, LeaseSpan,
+    LeaseTerms, Operation, PermitRequest, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo,
+    ResourceName, Token, access, table,
 };
 
 #[doc(hidden)]
@@ -447,6 +446,11 @@ impl ClaimInfo {
     /// Its client, if the store knows.
     pub fn client_info(&self) -> Option<&ClientInfo> {
         self.about.as_ref()
+    }
+
+    /// Sets its client.
+    pub fn with_client_info(self, client_info: ClientInfo) -> ClaimInfo {
+        ClaimInfo { about: Some(client_info), ..self }
     }
 
     /// Describes a holder or waiter of a [`Record`](leasehold_core::table::Record).
