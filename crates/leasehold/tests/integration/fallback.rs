@@ -368,6 +368,7 @@ async fn incompatible_stores_are_rejected() {
             .await
             .contains("only Redis supports a fallback")
     );
+    assert!(rejection(&redis.url(), "redis://127.0.0.1:1").await.ends_with("not Redis"));
     let directory = tempfile::tempdir().unwrap();
     let msg =
         rejection(&redis.url(), &format!("sqlite:{}/locks.db", directory.path().display())).await;

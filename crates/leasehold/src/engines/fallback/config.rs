@@ -68,6 +68,10 @@ impl Config {
         let timeouts = millis
             .and_then(|millis| millis.parse().ok())
             .map_or(Timeouts::DEFAULT, |ms| Timeouts::new(Duration::from_millis(ms)));
+        // Connecting would report this too, but only once that server is up.
+        if Url::parse(&second).scheme().is_some_and(Scheme::is_redis) {
+            return Err(Error::config("the fallback must be PostgreSQL or MySQL, not Redis"));
+        }
         let scheme = Url::parse(url).scheme();
         let first = match scheme {
             Some(Scheme::Memory) => url.to_owned(),
