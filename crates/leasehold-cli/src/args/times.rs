@@ -33,7 +33,7 @@ fn parse_with_hint(text: &str, hint: &str) -> Result<Duration, String> {
 /// Parses a duration of at most 24 h, the limit of a hold policy.
 pub fn parse_up_to_a_day(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text)?;
-    if duration > HoldPolicy::MAX_TTL { Err("at most 24h".into()) } else { Ok(duration) }
+    if duration > HoldPolicy::MAX_TTL { Err("must be at most 24h".into()) } else { Ok(duration) }
 }
 
 /// Parses a non-zero duration.
@@ -46,7 +46,7 @@ pub fn parse_positive(text: &str) -> Result<Duration, String> {
 /// Parses a TTL.
 pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     let duration = parse_up_to_a_day(text)?;
-    if duration < HoldPolicy::MIN_TTL { Err("at least 400ms".into()) } else { Ok(duration) }
+    if duration < HoldPolicy::MIN_TTL { Err("must be at least 400ms".into()) } else { Ok(duration) }
 }
 
 /// Parses the value of `--wait`.

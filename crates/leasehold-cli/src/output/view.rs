@@ -81,7 +81,7 @@ pub fn holder_text(lock: &Inspection) -> String {
     let Some(holder) = lock.holders.first() else { return format!("just released{waiters}") };
     if holder.state == ClaimState::Cooldown {
         let left = holder.lease_left.map_or("some time".into(), format_duration);
-        return format!("in cooldown for {left} more by --min-hold or --lock-delay{waiters}");
+        return format!("in cooldown for another {left} (--min-hold or --lock-delay){waiters}");
     }
     let since =
         holder.since.map_or(String::new(), |since| format!(" for {}", format_duration(since)));
@@ -297,7 +297,10 @@ mod tests {
             "held by p pid 7 on h \"l\" for 1m 15s, renewed until it is released"
         );
         lock.holders[0].state = ClaimState::Cooldown;
-        assert_eq!(holder_text(&lock), "in cooldown for 800ms more by --min-hold or --lock-delay");
+        assert_eq!(
+            holder_text(&lock),
+            "in cooldown for another 800ms (--min-hold or --lock-delay)"
+        );
     }
 
     #[test]

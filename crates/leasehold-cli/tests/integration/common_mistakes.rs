@@ -132,10 +132,10 @@ fn busy_message_names_min_hold() {
         let busy = run_at(dir, url, &["run", "cron", "--wait", "0s", "--", "true"]);
         let text = err(&busy);
         assert!(
-            text.starts_with("leasehold: cron was not granted: in cooldown for 4m 5"),
+            text.starts_with("leasehold: cron was not granted: in cooldown for another 4m 5"),
             "{text}"
         );
-        assert!(text.contains(" more by --min-hold"), "{text}");
+        assert!(text.contains(" (--min-hold or"), "{text}");
     });
 }
 

@@ -208,6 +208,7 @@ pub enum LossReason {
     Store,
 }
 
+// Agent protocol 1 sends these texts, and its clients parse them.
 impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -21,5 +21,5 @@ pub use parse::Url;
 pub(crate) use parse::from_drive;
 pub(crate) use parse::is_same_option;
 #[allow(unused_imports, reason = "a build without engines has no options")]
-pub(crate) use redact::{invalid_option, with_options};
+pub(crate) use redact::{invalid_option, unknown_option, with_options};
 pub use scheme::Scheme;

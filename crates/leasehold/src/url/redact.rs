@@ -91,6 +91,18 @@ pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str)
     Error::config(format!("invalid {name} {shown:?}: expected {expected}"))
 }
 
+/// The error for an option that is not known. A name with other characters may be a part of a
+/// password, and is not shown.
+pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
+    let name = option.split('=').next().unwrap_or_default();
+    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+        return Error::config(
+            "the URL has an invalid option name: remove any spaces, and write @ ? & of a password as %40 %3F %26",
+        );
+    }
+    Error::config(format!("the option {name:?} of the URL is unknown; valid ones are {known}"))
+}
+
 impl fmt::Debug for Url<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.redacted())

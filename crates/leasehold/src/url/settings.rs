@@ -3,7 +3,7 @@
 use super::clean::clean_url;
 use super::opt_out::{is_legacy_dropped, is_prefer_tls, parse_demand, parse_opt_out};
 use super::parse::{Url, is_same_option};
-use super::redact::invalid_option;
+use super::redact::{invalid_option, unknown_option};
 use crate::error::Error;
 use crate::net::Verify;
 use percent_encoding::percent_decode_str;
@@ -180,18 +180,6 @@ impl StoreUrl {
 /// Decodes a part of a URL. `None` if it is not UTF-8.
 pub(crate) fn decode(text: &str) -> Option<String> {
     Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
-}
-
-/// The error for an option that is not known. A name with other characters may be a part of a
-/// password, and is not shown.
-pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
-    let name = option.split('=').next().unwrap_or_default();
-    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
-        return Error::config(
-            "the URL has an option without a name: write ? and & of a password as %3F and %26",
-        );
-    }
-    Error::config(format!("the option {name:?} of the URL is unknown; valid ones are {known}"))
 }
 
 /// Splits `HOST:PORT` or `[HOST]:PORT`. `None` for anything else, which may be a part of a password

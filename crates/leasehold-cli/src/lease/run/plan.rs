@@ -71,7 +71,7 @@ impl RunPlan {
             && let Some(grace) = self.grace.filter(|grace| *grace > max_grace)
         {
             return Err(Fault::usage(format!(
-                "--grace {grace:?} is more than a third of the TTL ({max_grace:?}), so a healthy run would be terminated"
+                "--grace must be at most {max_grace:?}, a third of the TTL, got {grace:?}: a healthy run would be terminated"
             )));
         }
         Ok(())

@@ -77,7 +77,7 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
     let is_label =
         parsed.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || parsed.login().is_some() || !parsed.path.trim_matches('/').is_empty() {
-        let message = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user come from the kubeconfig";
+        let message = "the URL names no valid namespace: write kubernetes://NAMESPACE, with a-z, 0-9 and -; the server and the user come from the kubeconfig";
         return Err(Error::config(message));
     }
     parsed.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
@@ -366,7 +366,7 @@ users:
         for (url, expected) in [
             ("kubernetes:?context=nowhere", "no context \"nowhere\""),
             ("kubernetes:?context=there", "proxy-url"),
-            ("kubernetes://My_Space", "names no namespace"),
+            ("kubernetes://My_Space", "names no valid namespace"),
             ("kubernetes://a?contxt=b", "contxt"),
         ] {
             let error = find(url).err().unwrap().to_string();

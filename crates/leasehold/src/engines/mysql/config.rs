@@ -4,8 +4,8 @@ use super::SCHEMA;
 use crate::engines::record::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::settings::{StoreUrl, decode, format_address, host_and_port, unknown_option};
-use crate::url::{CredentialSource, invalid_option};
+use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
+use crate::url::{CredentialSource, invalid_option, unknown_option};
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
@@ -146,21 +146,24 @@ fn option_error(url: &str, error: UrlError) -> Error {
         UrlError::UnknownParameter { param } => {
             unknown_option(&param, "ssl-mode, ca, cert, key and socket")
         }
-        UrlError::InvalidParamValue { param, value } => {
-            invalid_option(url, &param, &value, "a value that the driver mysql_async accepts")
-        }
+        UrlError::InvalidParamValue { param, value } => invalid_option(
+            url,
+            &param,
+            &value,
+            "a value of the type that the crate mysql_async documents",
+        ),
         _ => invalid_url(),
     }
 }
 
 fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
-    let ssl_accept = parsed.get("sslaccept");
+    let ssl_accept = parsed.get("sslaccept").map(str::to_ascii_lowercase);
     let mode = parsed.get("ssl-mode").map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
     match mode.as_deref() {
-        None => match ssl_accept {
+        None => match ssl_accept.as_deref() {
             None => Ok(false),
             Some("strict") => Ok(true),
-            Some(_) => Err(parsed.invalid("sslaccept", "strict")),
+            Some(_) => Err(parsed.invalid("sslaccept", "strict or accept_invalid_certs")),
         },
         Some("DISABLED" | "DISABLE") => Ok(false),
         Some("REQUIRED" | "REQUIRE" | "VERIFY_CA" | "VERIFY_IDENTITY" | "VERIFY_FULL") => Ok(true),

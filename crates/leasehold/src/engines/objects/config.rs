@@ -61,7 +61,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
     };
     let prefix = decode(&parsed.path).filter(|_| is_name(&parsed.hosts));
     let Some(prefix) = prefix else {
-        return Err(Error::config(format!("the URL names no bucket: write {syntax}")));
+        return Err(Error::config(format!("the URL names no valid bucket: write {syntax}")));
     };
     parsed.reject_unknown("endpoint, region, credentials, profile, account and ca")?;
     let endpoint = parsed.get("endpoint").map(|endpoint| match endpoint.contains("://") {
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn invalid_url_is_rejected_without_leaking_secret() {
         for (url, expected) in [
-            ("s3://", "names no bucket"),
+            ("s3://", "names no valid bucket"),
             ("s3://KEY:hunter2@locks", "no user and no password"),
             ("gs://locks?regoin=x", "regoin"),
             ("az://lo:cks", "az://CONTAINER"),

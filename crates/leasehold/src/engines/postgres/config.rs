@@ -304,7 +304,8 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
 fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Result<(), Error> {
     let optional_mode = if parsed.prefers_tls { SslMode::Prefer } else { SslMode::Disable };
     config.ssl_mode(if encrypted { SslMode::Require } else { optional_mode });
-    config.channel_binding(match parsed.get("channel_binding") {
+    let lowercase = |name| parsed.get(name).map(str::to_ascii_lowercase);
+    config.channel_binding(match lowercase("channel_binding").as_deref() {
         None | Some("prefer") => ChannelBinding::Prefer,
         Some("disable") => ChannelBinding::Disable,
         Some("require") if encrypted => ChannelBinding::Require,
@@ -313,7 +314,7 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
         }
         Some(_) => return Err(parsed.invalid("channel_binding", "disable, prefer or require")),
     });
-    if parsed.get("sslnegotiation") == Some("direct") {
+    if lowercase("sslnegotiation").as_deref() == Some("direct") {
         if !encrypted {
             return Err(Error::config("sslnegotiation=direct needs TLS: add sslmode=require"));
         }

@@ -101,7 +101,7 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
 fn parse_options(text: &str) -> Result<bool, Error> {
     let mut any_fs = false;
     for option in text.split('&').filter(|option| !option.is_empty()) {
-        match option.split_once('=').unwrap_or((option, "")) {
+        match option.to_ascii_lowercase().split_once('=').unwrap_or((option, "")) {
             ("fs", "any") => any_fs = true,
             ("fs", value) => return Err(invalid_option(text, "fs", value, "any")),
             (name, _) => {

@@ -39,6 +39,7 @@ impl Config {
             .map_or(Ok(DEFAULT_MAX_TTL), |text| parse_max_ttl(&url, text))?;
         let urls: Vec<String> =
             hosts.names.iter().map(|host| hosts.server_url(host, hosts.path)).collect();
+        let options = &options.with_outer_options(&["max_ttl"]);
         let targets = urls
             .iter()
             .map(|url| Target::parse(url, options))
@@ -127,6 +128,7 @@ mod tests {
 
     #[test]
     fn invalid_option_is_rejected_without_showing_password() {
+        assert!(error_of("redlock://a,b,c?ttl=5m").ends_with("prefix, db, max_ttl"));
         assert!(error_of("redlock://a,b,c?max_ttl=5").contains("such as 5m"));
         assert!(error_of("redlock://a,b,c?max_ttl=48h").contains("24h"));
         assert!(error_of("redlock://a,b,c?max_ttl=5m&max_ttl=6m").contains("twice"));

@@ -4,8 +4,8 @@ use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::opt_out::{has_insecure_mark, parse_demand, parse_opt_out};
-use crate::url::{CredentialSource, Scheme, invalid_option, is_same_option};
+use crate::url::opt_out::{has_insecure_mark, is_verify_option, parse_demand, parse_opt_out};
+use crate::url::{CredentialSource, Scheme, invalid_option, is_same_option, unknown_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
 use std::fmt;
@@ -29,6 +29,8 @@ pub struct RedisOptions {
     tls: Option<Arc<rustls::ClientConfig>>,
     connector: Option<Connector>,
     credentials: CredentialSource,
+    /// The options that a URL with several hosts has besides those of a server, for messages.
+    outer_options: &'static [&'static str],
 }
 
 impl RedisOptions {
@@ -39,6 +41,10 @@ impl RedisOptions {
 
     pub(crate) fn with_credentials(credentials: CredentialSource) -> RedisOptions {
         RedisOptions { credentials, ..RedisOptions::default() }
+    }
+
+    pub(crate) fn with_outer_options(&self, names: &'static [&'static str]) -> RedisOptions {
+        RedisOptions { outer_options: names, ..self.clone() }
     }
 
     /// Sets the prefix of all keys (default `leasehold:`). A `?prefix=` in the URL takes
@@ -197,7 +203,7 @@ impl Target {
         if !is_unix && has_stray_at_sign(&url) {
             return Err(Error::config(format!("the URL has an @ after its host: {ESCAPE_HINT}")));
         }
-        let query = Query::parse(&url, known)?;
+        let query = Query::parse(&url, known, options.outer_options)?;
         let db = match query.get("db") {
             Some(db) => db,
             None if is_unix => String::new(),
@@ -353,7 +359,7 @@ fn parse_database(url: &Url, text: &str) -> Result<u32, Error> {
     if text.is_empty() {
         return Ok(0);
     }
-    text.parse().map_err(|_| invalid_option(url.as_str(), "database", text, "a number"))
+    text.parse().map_err(|_| invalid_option(url.as_str(), "database", text, "a number from 0"))
 }
 
 fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
@@ -392,7 +398,7 @@ struct Query {
 }
 
 impl Query {
-    fn parse(url: &Url, known: &[&str]) -> Result<Query, Error> {
+    fn parse(url: &Url, known: &[&str], outer: &[&str]) -> Result<Query, Error> {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for (key, value) in url.query_pairs() {
             let option = format!("{key}={value}");
@@ -411,15 +417,10 @@ impl Query {
                 return Err(Error::config(format!("the option {name} needs TLS, as in rediss://")));
             }
             if !known.contains(&name) {
-                if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
-                    let message = format!("the URL has an option without a name: {ESCAPE_HINT}");
-                    return Err(Error::config(message));
+                if url.scheme() == "rediss" && is_verify_option(name) {
+                    return Err(invalid_option(url.as_str(), name, &value, "true or false"));
                 }
-                let known = known.join(", ");
-                return Err(Error::config(format!(
-                    "the option {name:?} of a {}:// URL is unknown; valid ones are {known}",
-                    url.scheme()
-                )));
+                return Err(unknown_option(name, &[known, outer].concat().join(", ")));
             }
             if pairs.iter().any(|(earlier, _)| *earlier == name) {
                 return Err(Error::config(format!("the option {name:?} is given twice")));
@@ -475,7 +476,7 @@ mod tests {
         };
         assert_eq!(
             message("redis://h?foo=1"),
-            "the option \"foo\" of a redis:// URL is unknown; valid ones are prefix, db"
+            "the option \"foo\" of the URL is unknown; valid ones are prefix, db"
         );
         assert_eq!(message("redis://h?ca=x"), "the option ca needs TLS, as in rediss://");
         assert!(message("redis://h?SSL=true").contains("write rediss://"));
@@ -487,7 +488,7 @@ mod tests {
             message("rodis://h"),
             "the URL scheme \"rodis\" is unknown; valid ones are redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://"
         );
-        assert_eq!(message("redis://h/x"), "invalid database \"x\": expected a number");
+        assert_eq!(message("redis://h/x"), "invalid database \"x\": expected a number from 0");
         assert!(message("redis://h?prefix=%7Ba").contains("{tag}"));
         assert!(message("redis://h?prefix=a&prefix=b").contains("twice"));
     }

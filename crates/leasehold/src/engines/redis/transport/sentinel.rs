@@ -43,6 +43,7 @@ impl Sentinels {
     /// Errors never contain a password.
     pub(crate) fn parse_url(url: &str, options: &RedisOptions) -> Result<Target, Error> {
         let mut hosts = Hosts::parse(url, "rediss+sentinel")?;
+        let options = &options.with_outer_options(&["sentinel_user", "sentinel_password"]);
         let user = hosts.take_option("sentinel_user")?.map(decode).transpose()?;
         let password = hosts.take_option("sentinel_password")?.map(decode).transpose()?.map(Secret);
         if user.is_some() && password.is_none() {
