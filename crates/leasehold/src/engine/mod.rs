@@ -57,7 +57,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Idempotence.** Claims are idempotent per claim id: a repeated claim extends the lease or the
 /// queue entry and never shortens it. If the holder repeats its claim, it is granted again with a
 /// new token and the full TTL. A claim whose id the record marks as released or revoked gets
-/// [`ClaimReply::Stale`](leasehold_core::ClaimReply::Stale). A release is idempotent and also
+/// [`ClaimReply::Stale`]. A release is idempotent and also
 /// withdraws a waiter. A renewal never acquires a lock and never revives an expired lease.
 ///
 /// **Order.** Requests of one claim reach the store in the order of the [`send`](Engine::send)
