@@ -244,7 +244,10 @@ mod tests {
             ("etcd://h?tls=%1B%0A", r#"tls "\u{1b}\n": expected on or off"#),
             ("zookeeper://h?tls=%FF", r#"tls "%FF": expected UTF-8"#),
             ("s3://b?endpoint=ftp://h", r#"endpoint "ftp://h": expected https://"#),
-            ("rediss://h?verifyPeer=x", r#"verifyPeer "x": expected true or false"#),
+            (
+                "rediss://h?rejectUnauthorized=x",
+                r#"rejectUnauthorized "x": expected true or false"#,
+            ),
             ("k8s://n?lease_names=x", r#"lease_names "x": expected literal or hashed"#),
             (&*long, &*truncated),
             ("s3://b?endpoint=ftp://key:QQ@h", r#"endpoint "…""#),

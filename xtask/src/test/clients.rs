@@ -89,7 +89,8 @@ impl GroupRun<'_> {
             command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
         }
         if file.ends_with("test_backends.py") {
-            let programs = [("prometheus", "prometheus"), ("jaeger-all-in-one", "jaeger-all-in-one")];
+            let programs =
+                [("prometheus", "prometheus"), ("jaeger-all-in-one", "jaeger-all-in-one")];
             command.env("PATH", path_with_tools(root, &programs)?);
         }
         self.run_pytest(command.arg(file))

@@ -98,7 +98,7 @@ pub(crate) fn parse_demand(option: &str) -> Option<Verify> {
 }
 
 /// True for the name of an option that can turn verification off.
-pub(crate) fn is_verify_option(name: &str) -> bool {
+pub(super) fn is_verify_option(name: &str) -> bool {
     OPT_OUTS.iter().any(|(known, ..)| is_same_option(known, name))
 }
 

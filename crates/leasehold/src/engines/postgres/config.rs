@@ -304,17 +304,20 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
 fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Result<(), Error> {
     let optional_mode = if parsed.prefers_tls { SslMode::Prefer } else { SslMode::Disable };
     config.ssl_mode(if encrypted { SslMode::Require } else { optional_mode });
-    let lowercase = |name| parsed.get(name).map(str::to_ascii_lowercase);
-    config.channel_binding(match lowercase("channel_binding").as_deref() {
-        None | Some("prefer") => ChannelBinding::Prefer,
-        Some("disable") => ChannelBinding::Disable,
-        Some("require") if encrypted => ChannelBinding::Require,
-        Some("require") => {
-            return Err(Error::config("channel_binding=require needs TLS: add sslmode=require"));
-        }
-        Some(_) => return Err(parsed.invalid("channel_binding", "disable, prefer or require")),
-    });
-    if lowercase("sslnegotiation").as_deref() == Some("direct") {
+    config.channel_binding(
+        match parsed.get("channel_binding").map(str::to_ascii_lowercase).as_deref() {
+            None | Some("prefer") => ChannelBinding::Prefer,
+            Some("disable") => ChannelBinding::Disable,
+            Some("require") if encrypted => ChannelBinding::Require,
+            Some("require") => {
+                return Err(Error::config(
+                    "channel_binding=require needs TLS: add sslmode=require",
+                ));
+            }
+            Some(_) => return Err(parsed.invalid("channel_binding", "disable, prefer or require")),
+        },
+    );
+    if parsed.get("sslnegotiation") == Some("direct") {
         if !encrypted {
             return Err(Error::config("sslnegotiation=direct needs TLS: add sslmode=require"));
         }

@@ -4,7 +4,7 @@ use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::opt_out::{has_insecure_mark, is_verify_option, parse_demand, parse_opt_out};
+use crate::url::opt_out::{has_insecure_mark, parse_demand, parse_opt_out};
 use crate::url::{CredentialSource, Scheme, invalid_option, is_same_option, unknown_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
@@ -401,10 +401,12 @@ impl Query {
     fn parse(url: &Url, known: &[&str], outer: &[&str]) -> Result<Query, Error> {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for (key, value) in url.query_pairs() {
-            let option = format!("{key}={value}");
-            if url.scheme() == "rediss"
-                && parse_opt_out(&option).or(parse_demand(&option)).is_some()
-            {
+            let is_verify_setting = |value: &str| {
+                let option = format!("{key}={value}");
+                url.scheme() == "rediss"
+                    && parse_opt_out(&option).or(parse_demand(&option)).is_some()
+            };
+            if is_verify_setting(&value) {
                 continue;
             }
             let name = canonical_name(&key);
@@ -417,7 +419,7 @@ impl Query {
                 return Err(Error::config(format!("the option {name} needs TLS, as in rediss://")));
             }
             if !known.contains(&name) {
-                if url.scheme() == "rediss" && is_verify_option(name) {
+                if is_verify_setting("true") && is_verify_setting("false") {
                     return Err(invalid_option(url.as_str(), name, &value, "true or false"));
                 }
                 return Err(unknown_option(name, &[known, outer].concat().join(", ")));
@@ -479,6 +481,7 @@ mod tests {
             "the option \"foo\" of the URL is unknown; valid ones are prefix, db"
         );
         assert_eq!(message("redis://h?ca=x"), "the option ca needs TLS, as in rediss://");
+        assert!(message("rediss://h?sslaccept=x").contains("is unknown"));
         assert!(message("redis://h?SSL=true").contains("write rediss://"));
         assert!(message("redis::hunter2@h:1").contains("write redis://HOST"));
         assert!(message("redis://h?ssl_ca_certs=x").contains("the option ca needs TLS"));
