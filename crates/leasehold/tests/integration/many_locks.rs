@@ -7,7 +7,7 @@ use std::slice::from_ref;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-const TIME_LIMIT: Duration = Duration::from_secs(120);
+const MAX_LOAD_TIME: Duration = Duration::from_secs(120);
 
 /// Holds `count` locks while other tasks acquire and release. For a minute, a transaction blocks the
 /// row of one more lock.
@@ -23,13 +23,13 @@ async fn assert_keeps_locks(database: &Database, url: &str, count: usize) {
     let _after_gap = client.mutex("gap:end").unwrap().acquire().await.unwrap();
     let (start, mut tasks) = (Instant::now(), JoinSet::new());
     for task in 0..16 {
-        tasks.spawn(cycle_until(client.clone(), task, start + TIME_LIMIT));
+        tasks.spawn(cycle_until(client.clone(), task, start + MAX_LOAD_TIME));
     }
 
-    tokio::time::sleep(TIME_LIMIT / 4).await;
+    tokio::time::sleep(MAX_LOAD_TIME / 4).await;
     let blocked = client.mutex("blocked").unwrap().acquire().await.unwrap();
     let transaction = database.lock_rows(from_ref(&blocked)).await;
-    tokio::time::sleep(TIME_LIMIT / 2).await;
+    tokio::time::sleep(MAX_LOAD_TIME / 2).await;
     assert_eq!(blocked.state(), GuardState::Lost);
     drop(transaction);
     let results = tasks.join_all().await;
@@ -39,7 +39,7 @@ async fn assert_keeps_locks(database: &Database, url: &str, count: usize) {
     println!("{count} locks held during {cycles} cycles; the slowest took {slowest:.2?}");
     let is_lost = |guard: &&Guard| guard.state() == GuardState::Lost;
     assert_eq!(guards.iter().filter(is_lost).count(), 0);
-    assert!(*slowest < TIME_LIMIT / 8, "a cycle waited {slowest:?} for the transaction");
+    assert!(*slowest < MAX_LOAD_TIME / 8, "a cycle waited {slowest:?} for the transaction");
     client.mutex("blocked").unwrap().acquire().await.unwrap().release().await.unwrap();
 }
 

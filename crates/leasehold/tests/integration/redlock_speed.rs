@@ -66,7 +66,7 @@ async fn frozen_or_killed_server_adds_no_latency() {
     assert!(frozen.max(killed) < healthy * 12 / 10, "{times}");
 }
 
-const TIME_LIMIT: Duration = Duration::from_secs(4);
+const MAX_RUN_TIME: Duration = Duration::from_secs(4);
 
 /// `cargo xtask bench` measures the wait times.
 #[test]
@@ -78,8 +78,8 @@ fn waiter_is_overtaken_less_than_in_textbook_redlock() {
     let url = servers.url("");
     // On a busy machine, a round may have too few grants to compare.
     let is_fairer = (0..4).any(|_| {
-        let baseline = contend(clients, TIME_LIMIT, |number| textbook_redlock(&ports, number));
-        let stats = contend(clients, TIME_LIMIT, |_| leasehold_client(&url));
+        let baseline = contend(clients, MAX_RUN_TIME, |number| textbook_redlock(&ports, number));
+        let stats = contend(clients, MAX_RUN_TIME, |_| leasehold_client(&url));
         println!("{clients} clients: ours {stats:?}, textbook {baseline:?}");
         stats.p99_overtaken <= baseline.p99_overtaken / 2
     });
