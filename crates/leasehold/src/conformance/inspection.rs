@@ -175,11 +175,11 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
 /// A detached hold is shown as such at once, outlives its client, and is managed by its claim id.
 pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
-    let resource = unique_name(store);
-    let holder = first.acquire(&resource).await;
     if !first.capabilities().detached_holds {
         return;
     }
+    let resource = unique_name(store);
+    let holder = first.acquire(&resource).await;
     assert!(matches!(holder.renew_as(true).await, leasehold_core::RenewReply::Renewed(_)));
     let detached = [(Some(holder.claim), ClaimState::Detached)];
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);

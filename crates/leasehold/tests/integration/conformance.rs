@@ -1,27 +1,51 @@
-//! Every engine in this build passes every suite, one test for each pair.
+//! Every engine in this build passes every suite that applies to it, one test for each pair.
 #![cfg(feature = "conformance")]
 
+use crate::support::capabilities;
 use leasehold::conformance::{SUITES, Store, Suite};
 use leasehold::{engines, for_each_suite};
 
 /// Generates an engine's module: one test per suite, each on a new store, and their names.
+///
+/// The suites after `except` would check nothing on this engine, so they get no test.
 macro_rules! suite_tests {
-    ($engine:ident, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
+    ($engine:ident $(except [$($exception:ident),* $(,)?])?, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
         mod $engine {
+            /// Expands to its second argument, or to its third one for an exception.
+            macro_rules! if_applicable {
+                $($(($exception, $then:tt, $otherwise:tt) => { expand! $otherwise };)*)?
+                ($other:ident, $then:tt, $otherwise:tt) => { expand! $then };
+            }
+
             $(mod $topic {
-                $(#[test]
-                fn $suite() {
-                    let suite: leasehold::conformance::Suite = |store| Box::pin(leasehold::conformance::$topic::$suite(store));
-                    crate::conformance::run(suite, &crate::support::$engine::open());
-                })*
+                $(if_applicable!($suite, {
+                    #[test]
+                    fn $suite() {
+                        let suite: leasehold::conformance::Suite = |store| Box::pin(leasehold::conformance::$topic::$suite(store));
+                        crate::conformance::run(suite, &crate::support::$engine::open());
+                    }
+                }, {});)*
             })*
 
-            pub const SUITE_NAMES: &[&str] = &[$($(concat!(stringify!($topic), "::", stringify!($suite))),*),*];
+            #[test]
+            fn capabilities_match_table() {
+                let store = crate::support::$engine::open();
+                crate::support::capabilities::assert_match_table(stringify!($engine), &store);
+            }
+
+            /// The name of each suite, or `None` for an exception.
+            pub const SUITE_NAMES: &[Option<&str>] = &[$($(
+                if_applicable!($suite, { Some(concat!(stringify!($topic), "::", stringify!($suite))) }, { None })
+            ),*),*];
         }
     };
 }
 
-// One line per engine here, and one in ENGINES_UNDER_TEST below.
+macro_rules! expand {
+    ($($token:tt)*) => { $($token)* };
+}
+
+// One entry per engine here, in ENGINES_UNDER_TEST below, and in `support/capabilities.rs`.
 for_each_suite!(suite_tests! { memory, });
 #[cfg(feature = "sqlite")]
 for_each_suite!(suite_tests! { sqlite, });
@@ -42,11 +66,37 @@ for_each_suite!(suite_tests! { objects, });
 for_each_suite!(suite_tests! { kubernetes, });
 
 #[cfg(all(feature = "redis", feature = "_servers"))]
-for_each_suite!(suite_tests! { redlock, });
+for_each_suite!(suite_tests! {
+    redlock except [
+        a_release_grants_the_waiter_and_names_its_last_ask,
+        a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank,
+        a_hand_off_carries_the_waiters_lock_delay,
+        tokens_set_aside_are_between_the_grants_around_them,
+        as_many_hold_as_fit,
+        readers_wait_behind_a_waiting_writer,
+        a_withdrawn_writer_lets_readers_in,
+        a_renewal_for_fewer_permits_is_a_downgrade,
+        claims_follow_the_number_in_use,
+        a_resize_lets_waiters_in_and_ends_no_hold,
+        only_permits_in_use_are_resized,
+        detached_permits_outlive_their_client,
+        a_mutex_among_readers_is_the_writer,
+        readers_share_the_lock_after_a_mutex,
+        nobody_holds_beside_a_writer_or_a_mutex,
+        a_detached_writer_stays_one,
+        each_kind_keeps_its_limit_after_any_other,
+    ],
+});
 
-for_each_suite!(suite_tests! { fallback, });
+for_each_suite!(suite_tests! {
+    fallback except [
+        a_detached_hold_outlives_its_client,
+        detached_permits_outlive_their_client,
+        a_detached_writer_stays_one,
+    ],
+});
 
-const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
+const ENGINES_UNDER_TEST: &[(&str, &[Option<&str>])] = &[
     ("memory", memory::SUITE_NAMES),
     #[cfg(feature = "sqlite")]
     ("sqlite", sqlite::SUITE_NAMES),
@@ -71,14 +121,20 @@ const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn every_engine_runs_every_suite() {
+fn every_engine_runs_exactly_the_suites_that_apply() {
     for engine in engines::COMPILED {
         let (_, suites) = ENGINES_UNDER_TEST
             .iter()
             .find(|(name, _)| name == engine)
             .unwrap_or_else(|| panic!("{engine} does not run any suite"));
-        for (suite, _) in SUITES {
-            assert!(suites.contains(suite), "{engine} does not run {suite}");
+
+        for (name, suite) in SUITES {
+            let has_test = suites.contains(&Some(name));
+            if capabilities::applies(*suite, engine) {
+                assert!(has_test, "{engine} does not run {name}");
+            } else {
+                assert!(!has_test, "{name} checks nothing on {engine}: list it after `except`");
+            }
         }
     }
     assert_eq!(ENGINES_UNDER_TEST.len(), engines::COMPILED.len());
@@ -87,46 +143,4 @@ fn every_engine_runs_every_suite() {
 fn run(suite: Suite, store: &dyn Store) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(suite(store));
-}
-
-/// The `watch` suite also passes for an engine without `watch`. These engines must support it.
-mod watch_support {
-    use leasehold::conformance::{Requester, Store};
-    use leasehold::engine::{ClaimInfo, ClientInfo, Inspection};
-
-    #[tokio::main(flavor = "current_thread")]
-    async fn has_watch(store: &dyn Store) {
-        let client = (store.world(), store.world().random(), ClientInfo::this_process(None));
-        let open = |context| async move { Ok(store.connect(context).await) };
-        let (engine, _) = Requester::open(client, open).await.unwrap();
-        let name = leasehold::ResourceName::new("followed").unwrap();
-        let mut held = Inspection::free(name.clone());
-        held.holders.push(ClaimInfo::default());
-        held.holders[0].foreign = Some("another program".to_owned());
-
-        assert_eq!(engine.watch(name.clone(), held).await.unwrap(), Inspection::free(name));
-    }
-
-    macro_rules! engines {
-        ($($(#[$only:meta])? $engine:ident),*) => {
-            $($(#[$only])? mod $engine {
-                #[test]
-                fn has_watch() {
-                    super::has_watch(&crate::support::$engine::open());
-                }
-            })*
-        };
-    }
-
-    engines!(
-        memory,
-        #[cfg(all(feature = "redis", feature = "_servers"))]
-        redis,
-        #[cfg(all(feature = "etcd", feature = "_servers"))]
-        etcd,
-        #[cfg(all(feature = "zookeeper", feature = "_servers"))]
-        zookeeper,
-        #[cfg(all(feature = "kubernetes", feature = "_servers"))]
-        kubernetes
-    );
 }

@@ -2,6 +2,7 @@
 #![cfg_attr(not(feature = "_simulation"), allow(dead_code, reason = "not all engines are built"))]
 
 pub mod broken;
+pub mod capabilities;
 #[cfg(feature = "redis")]
 pub mod cluster;
 #[cfg(feature = "_servers")]
