@@ -208,14 +208,13 @@ async fn run_workload(number: usize, url: &str) -> String {
     for _ in 0..REJECTED {
         assert!(lock(&client, "held").try_acquire().await.unwrap().is_none());
     }
-    for i in 0..TIMED_OUT {
+    let timeouts = (0..TIMED_OUT).map(async |i| {
         // Half of the waits are in the local queue, half are not.
-        let result = lock(&client, "held")
-            .local_queue(i % 2 == 0)
-            .acquire_timeout(Duration::from_millis(50))
-            .await;
-        assert!(result.unwrap().is_none());
-    }
+        let held = lock(&client, "held").local_queue(i % 2 == 0);
+        // A wait that ends before the store's first reply would count as an outage.
+        assert!(held.acquire_timeout(Duration::from_secs(3)).await.unwrap().is_none());
+    });
+    futures_util::future::join_all(timeouts).await;
     for i in 0..CANCELLED {
         let result = timeout(
             Duration::from_millis(20),
@@ -232,11 +231,7 @@ async fn run_workload(number: usize, url: &str) -> String {
         assert_eq!(guard.lost().await, LossReason::Ended);
     }
     for i in 0..REVOKED {
-        let guard = lock(&client, &format!("revoked:{i}"))
-            .ttl(Duration::from_secs(2))
-            .acquire()
-            .await
-            .unwrap();
+        let guard = lock(&client, &format!("revoked:{i}")).acquire().await.unwrap();
         assert_eq!(other.revoke(guard.resource().as_str(), true).await.unwrap(), 1);
         timeout(TIMEOUT, guard.lost()).await.unwrap();
     }
@@ -302,7 +297,7 @@ fn renewals_and_failures_are_counted_by_cause() {
         let (metrics, handle) = prometheus_metrics();
         let store = MemoryStore::new();
         let client = new_client(&store, &[metrics]).await;
-        let short_lock = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_millis(600));
+        let short_lock = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_secs(6));
         let guard = short_lock("a").acquire().await.unwrap();
         poll(&handle, |stats| stats.count("leasehold_renewals_total", &[]) >= 2).await;
         store.fail(Some(Error::unavailable("the store is loading")));

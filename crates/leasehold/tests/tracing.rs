@@ -131,7 +131,7 @@ async fn failed_renewal_is_a_warning_and_loss_is_an_error() {
     let store = MemoryStore::new();
     let client = new_client(&store).await;
     let guard =
-        client.mutex("troubled").unwrap().ttl(Duration::from_millis(600)).acquire().await.unwrap();
+        client.mutex("troubled").unwrap().ttl(Duration::from_secs(6)).acquire().await.unwrap();
     store.fail(Some(Error::unavailable("the store is loading")));
     assert_eq!(guard.lost().await, LossReason::Expired);
     let lines = wait_for_events("troubled", "ERROR lost").await;
@@ -178,12 +178,12 @@ const SELF_DEADLOCK_WARNING: &str = "WARN this task waits for a lock that it acq
 #[tokio::test]
 async fn waiting_for_own_lock_warns_after_one_heartbeat() {
     let client = new_client(&MemoryStore::new()).await;
-    let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(2));
+    let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(4));
     let guard = lock.acquire().await.unwrap();
     // A different task that waits for the same lock causes no warning.
     let other = tokio::spawn({
-        let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(3));
-        async move { lock.acquire_timeout(Duration::from_millis(1000)).await }
+        let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(5));
+        async move { lock.acquire_timeout(Duration::from_secs(3)).await }
     });
     other.await.unwrap().unwrap();
     let warnings = || {
@@ -197,7 +197,7 @@ async fn waiting_for_own_lock_warns_after_one_heartbeat() {
     };
     assert_eq!(warnings(), Vec::<String>::new());
 
-    assert!(lock.acquire_timeout(Duration::from_millis(1000)).await.unwrap().is_none());
+    assert!(lock.acquire_timeout(Duration::from_secs(3)).await.unwrap().is_none());
 
     assert_eq!(warnings(), [SELF_DEADLOCK_WARNING]);
     drop(guard);
@@ -206,8 +206,7 @@ async fn waiting_for_own_lock_warns_after_one_heartbeat() {
 #[tokio::test]
 async fn rejection_and_nearing_max_hold_are_logged() {
     let client = new_client(&MemoryStore::new()).await;
-    let limited =
-        client.mutex("limited").unwrap().ttl(Duration::from_millis(400)).renew(Renewal::Off);
+    let limited = client.mutex("limited").unwrap().ttl(Duration::from_secs(3)).renew(Renewal::Off);
     let guard = limited.clone().max_hold(Duration::from_millis(100)).acquire().await.unwrap();
     assert!(limited.try_acquire().await.unwrap().is_none());
     guard.lost().await;

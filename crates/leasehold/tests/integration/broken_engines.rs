@@ -2,6 +2,7 @@
 #![cfg(feature = "conformance")]
 
 use crate::support::broken::{self, Flaw};
+use crate::support::stopwatch::Stopwatch;
 use leasehold::conformance::SUITES;
 use leasehold::conformance::differential::differential;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,7 +14,7 @@ macro_rules! flaw_tests {
         $(#[test]
         fn $name() {
             for suite in [$($suite),+] {
-                assert!(suite_fails(Flaw::$flaw, suite), "{suite} must detect {:?}", Flaw::$flaw);
+                assert!(suite_detects(Flaw::$flaw, suite), "{suite} must detect {:?}", Flaw::$flaw);
                 // Control: the suite fails because of the flaw, not because of the wrapper.
                 assert!(!suite_fails(Flaw::None, suite), "{suite} must pass the wrapper without a flaw");
             }
@@ -140,6 +141,19 @@ flaw_tests! {
         "readers::a_detached_writer_stays_one",
     ],
     detects_unreported_capacity: CapacityIsNotReported by ["permits::claims_follow_the_number_in_use"],
+}
+
+/// A stall can hide a lease that ends too early, so a run with a stall does not count.
+fn suite_detects(flaw: Flaw, name: &str) -> bool {
+    loop {
+        let stopwatch = Stopwatch::start();
+        if suite_fails(flaw, name) {
+            return true;
+        }
+        if !stopwatch.has_stalled() {
+            return false;
+        }
+    }
 }
 
 fn suite_fails(flaw: Flaw, name: &str) -> bool {

@@ -10,7 +10,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::timeout;
 
-const TTL: Duration = Duration::from_millis(600);
+/// For leases that must survive a stall of the test.
+const TTL: Duration = Duration::from_secs(4);
+/// For leases that only have to expire.
+const SHORT_TTL: Duration = Duration::from_millis(600);
 const MAX_WAIT: Duration = Duration::from_secs(20);
 
 async fn connect(store: &MemoryStore) -> Client {
@@ -91,7 +94,7 @@ async fn waiter_times_out_or_is_granted_on_release() {
 async fn hold_is_renewed_repeatedly() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let guard = client.mutex("a").unwrap().ttl(Duration::from_secs(2)).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
     let first = guard.deadline();
     for _ in 0..3 {
         timeout(MAX_WAIT, guard.changed()).await.unwrap();
@@ -104,7 +107,7 @@ async fn hold_is_renewed_repeatedly() {
 async fn guard_reports_loss_while_store_is_frozen() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(SHORT_TTL).acquire().await.unwrap();
     store.freeze();
     assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Expired);
     assert_eq!(guard.state(), GuardState::Lost);
@@ -118,7 +121,7 @@ async fn guard_reports_loss_while_store_is_frozen() {
 async fn stale_guard_reports_loss_and_cannot_release_successor() {
     let store = MemoryStore::new();
     let (one, two) = (connect(&store).await, connect(&store).await);
-    let guard = one.mutex("a").unwrap().ttl(Duration::from_secs(3)).acquire().await.unwrap();
+    let guard = one.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
     store.expire(guard.resource());
     let next = two.mutex("a").unwrap().try_acquire().await.unwrap().unwrap();
     assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Store);
@@ -140,7 +143,7 @@ async fn release_of_lost_record_reports_gone() {
 async fn guard_is_in_doubt_until_renewals_recover() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let guard = client.mutex("a").unwrap().ttl(Duration::from_secs(3)).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
     store.fail(Some(Error::unavailable("the store is loading")));
     while guard.state() != GuardState::InDoubt {
         assert_ne!(guard.state(), GuardState::Lost);
@@ -157,7 +160,8 @@ async fn guard_is_in_doubt_until_renewals_recover() {
 async fn fixed_lease_is_not_renewed_and_reports_loss_on_expiry() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let guard = client.mutex("a").unwrap().ttl(TTL).renew(Renewal::Off).acquire().await.unwrap();
+    let guard =
+        client.mutex("a").unwrap().ttl(SHORT_TTL).renew(Renewal::Off).acquire().await.unwrap();
     let deadline = guard.deadline();
     assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Ended);
     assert_eq!(guard.deadline(), deadline);
@@ -167,7 +171,7 @@ async fn fixed_lease_is_not_renewed_and_reports_loss_on_expiry() {
 async fn max_hold_lets_current_lease_expire() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let lock = client.mutex("a").unwrap().ttl(TTL).max_hold(Duration::from_millis(500));
+    let lock = client.mutex("a").unwrap().ttl(TTL).max_hold(TTL * 9 / 10);
     let guard = lock.acquire().await.unwrap();
     let first = guard.deadline();
     assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Ended);
@@ -178,7 +182,7 @@ async fn max_hold_lets_current_lease_expire() {
 async fn min_hold_causes_cooldown_after_short_job() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let lock = client.mutex("a").unwrap().min_hold(Duration::from_millis(400));
+    let lock = client.mutex("a").unwrap().min_hold(TTL);
     assert_eq!(lock.acquire().await.unwrap().release().await.unwrap(), Released::Released);
     assert!(lock.try_acquire().await.unwrap().is_none());
     assert!(timeout(MAX_WAIT, lock.acquire()).await.unwrap().is_ok());
@@ -192,7 +196,7 @@ async fn owner_reenters_without_request_to_store() {
     let lock = client.mutex("a").unwrap().owner(owner);
     let outer = lock.acquire().await.unwrap();
     store.fail(Some(Error::unavailable("no request is expected")));
-    let inner = lock.clone().ttl(TTL).acquire().await.unwrap();
+    let inner = lock.clone().ttl(SHORT_TTL).acquire().await.unwrap();
     store.fail(None);
     assert_eq!(inner.token(), outer.token());
     assert_eq!(inner.release().await.unwrap(), Released::StillHeld(1));
@@ -331,7 +335,7 @@ fn loss_is_reported_while_runtime_is_blocked() {
     let (loss_tx, loss_rx) = channel();
     runtime.block_on(async {
         let client = connect(&store).await;
-        let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
+        let guard = client.mutex("a").unwrap().ttl(SHORT_TTL).acquire().await.unwrap();
         guard.on_lost(move |reason| loss_tx.send(reason).unwrap());
         store.freeze();
         // This blocks the runtime's only thread.
@@ -346,7 +350,7 @@ fn blocked_runtime_loses_no_lock() {
     runtime.block_on(async {
         let client = Client::connect("memory:").await.unwrap();
         let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
-        std::thread::sleep(TTL * 3);
+        std::thread::sleep(TTL * 3 / 2);
         assert_ne!(guard.state(), GuardState::Lost);
     });
 }
@@ -446,7 +450,7 @@ async fn timing_that_consumes_whole_lease_is_rejected() {
     for (drift_ppm, margin) in [(2_000_000, Duration::ZERO), (10_000, Duration::from_secs(1))] {
         let builder = Client::builder().timing(leasehold::Timing { drift_ppm, margin });
         let client = builder.connect("memory:").await.unwrap();
-        let error = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap_err();
+        let error = client.mutex("a").unwrap().ttl(SHORT_TTL).acquire().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config);
     }
 }
@@ -507,15 +511,16 @@ fn blocking_api_does_not_stall_inside_async_task() {
 async fn check_late_claim_is_released(local_queue: bool) {
     let store = MemoryStore::new();
     let client = connect(&store).await;
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(3)).local_queue(local_queue);
+    let lock = client.mutex("a").unwrap().ttl(MAX_WAIT * 3).local_queue(local_queue);
     store.freeze();
     let outcome = lock.acquire_timeout(Duration::from_millis(300)).await;
     assert_eq!(outcome.unwrap_err().kind(), ErrorKind::Unavailable);
-    tokio::time::sleep(Duration::from_millis(1_200)).await;
+    // Longer than the timeout of the request.
+    tokio::time::sleep(Duration::from_millis(2_500)).await;
     store.thaw();
     let thawed_at = std::time::Instant::now();
     await_empty(&connect(&store).await).await;
-    assert!(thawed_at.elapsed() < Duration::from_millis(2_500), "expired instead of released");
+    assert!(thawed_at.elapsed() < MAX_WAIT, "expired instead of released");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

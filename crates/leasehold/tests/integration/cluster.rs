@@ -50,7 +50,7 @@ async fn holders_and_waiters_survive_slot_migration() {
     let other = Client::connect(&cluster.url()).await.unwrap();
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     // Short, so that the locks are renewed many times while the slots move.
-    let ttl = Duration::from_secs(2);
+    let ttl = Duration::from_secs(4);
     let held = join_all(
         names
             .iter()
@@ -66,7 +66,7 @@ async fn holders_and_waiters_survive_slot_migration() {
         .collect();
     let slots: Vec<u16> = names.iter().map(|name| slot(&format!("leasehold:{name}"))).collect();
     let cluster = tokio::task::spawn_blocking(move || {
-        let deadline = Instant::now() + ttl * 3;
+        let deadline = Instant::now() + ttl * 2;
         // Move all slots to one shard, then all to the next, and so on.
         let owner = |slot: u16| usize::from(slot) * SHARDS / leasehold_wire::SLOTS;
         let mut owners: std::collections::BTreeMap<u16, usize> =
@@ -104,7 +104,7 @@ async fn holders_and_waiters_survive_slot_migration() {
 async fn migrating_slot_renews_holds_and_delays_new_locks() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    let ttl = Duration::from_secs(1);
+    let ttl = Duration::from_secs(4);
     // The hash tag puts both locks in the same slot.
     let (moving_slot, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
     let to = (from + 1) % SHARDS;
@@ -112,7 +112,7 @@ async fn migrating_slot_renews_holds_and_delays_new_locks() {
     cluster.start_migration(moving_slot, from, to);
     let lock = client.mutex("{x}free").unwrap().ttl(ttl);
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
-    tokio::time::sleep(ttl * 2).await;
+    tokio::time::sleep(ttl * 5 / 4).await;
     assert!(!held.remaining().is_zero() && !waiter.is_finished());
     // This fails if a key was created on the new node while it still exists on the old one.
     cluster.finish_migration(moving_slot, from, to);
@@ -407,15 +407,16 @@ async fn migrating_durable_lock_does_not_block_others() {
     let client = Client::connect(&cluster.url()).await.unwrap();
     let (moving_slot, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
     let durable = |name: String| {
-        let lock = client.mutex(name).unwrap().ttl(Duration::from_secs(1));
+        let lock = client.mutex(name).unwrap();
         lock.durable(Durability::Replicas(1))
     };
-    let _held = durable("{x}held".to_owned()).acquire().await.unwrap();
+    // Short, so that it is renewed during the loop below.
+    let _held = durable("{x}held".to_owned()).ttl(Duration::from_secs(3)).acquire().await.unwrap();
     cluster.start_migration(moving_slot, from, (from + 1) % SHARDS);
     let port = cluster.nodes[(from + 1) % SHARDS].port().to_string();
     let key = "leasehold:{x}held";
     cluster.nodes[from].query::<String>(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + Duration::from_secs(3);
     for n in 0.. {
         let name = cluster.name_on_shard(from, n);
         if slot(&format!("leasehold:{name}")) == moving_slot {

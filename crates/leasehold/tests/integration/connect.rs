@@ -2,6 +2,7 @@
 #![cfg(feature = "redis")]
 
 use leasehold::{Client, Error, ErrorKind};
+use leasehold_testkit::process::free_port;
 use std::error::Error as _;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -30,9 +31,7 @@ fn fake_server(reply: &'static str, speaks_first: bool) -> String {
 
 #[tokio::test]
 async fn refused_connection_names_address_and_cause() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = format!("127.0.0.1:{}", free_port());
 
     let error = connect_error(&format!("redis://{address}")).await;
 

@@ -7,7 +7,7 @@ use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::sentinel::wait_until_linked;
 use std::time::{Duration, Instant};
 
-const TTL: Duration = Duration::from_secs(2);
+const TTL: Duration = Duration::from_secs(4);
 
 fn start_with_replica() -> (RedisServer, RedisServer) {
     let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
@@ -34,8 +34,8 @@ async fn grant_waits_for_replication() {
     let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
     for n in 0..50 {
-        let guard =
-            lock(&client, &format!("r{n}"), Durability::Replicas(1)).acquire().await.unwrap();
+        let durable = lock(&client, &format!("r{n}"), Durability::Replicas(1));
+        let guard = durable.ttl(TTL * 10).acquire().await.unwrap();
         let replicated: String = replica.query(&["GET", &format!("leasehold:r{n}")]);
         assert!(replicated.starts_with(&guard.claim().to_string()), "{replicated}");
         guard.release().await.unwrap();
@@ -68,7 +68,7 @@ async fn new_primary_does_not_confirm_renewal_of_old_one() {
     let proxy = Proxy::for_port(old.port());
     let writer = async |url: String| {
         let lock = Client::connect(&url).await.unwrap().rw_lock("a").unwrap().write();
-        lock.ttl(TTL * 2).durable(Durability::Replicas(1)).acquire().await.unwrap()
+        lock.ttl(TTL).durable(Durability::Replicas(1)).acquire().await.unwrap()
     };
     let guard = writer(proxy.url()).await;
 
@@ -276,7 +276,7 @@ async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "no"]);
     assert!(config_error().await.contains("set appendfsync to always or everysec"));
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "always"]);
-    lock(1).acquire().await.unwrap().release().await.unwrap();
+    lock(5).acquire().await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! etcd with wrong passwords, broken connections, lost leaders and expiring leases.
 #![cfg(feature = "etcd")]
 
-use crate::support::scenarios::{self, TTL, acquire, open_error};
+use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
 use leasehold::{Client, Detached, ErrorKind, GuardState};
 use leasehold_testkit::clock;
 use leasehold_testkit::etcd::EtcdServer;
@@ -20,7 +20,7 @@ async fn abandon(server: &EtcdServer, name: &str) -> Detached {
     // The same client has also used a much longer TTL.
     let long_lock = client.mutex("long").unwrap().ttl(Duration::from_secs(3600));
     long_lock.acquire().await.unwrap().release().await.unwrap();
-    acquire(&client, name).await.detach().await.unwrap()
+    acquire_short(&client, name).await.detach().await.unwrap()
 }
 
 fn url_with_user(server: &EtcdServer, user: &str) -> String {
@@ -108,10 +108,10 @@ async fn expired_auth_token_is_renewed_silently() {
 async fn waiter_never_expires_lease_of_renewing_holder() {
     let server = EtcdServer::start();
     let (holder, waiter) = (connect(&server).await, connect(&server).await);
-    let guard = acquire(&holder, "a").await;
-    let waiting = tokio::spawn(async move { acquire(&waiter, "a").await.token() });
+    let guard = acquire_short(&holder, "a").await;
+    let waiting = tokio::spawn(async move { acquire_short(&waiter, "a").await.token() });
     let start = Instant::now();
-    while start.elapsed() < TTL * 3 {
+    while start.elapsed() < TTL * 2 {
         assert_eq!(guard.state(), GuardState::Held);
         assert!(!waiting.is_finished(), "two holders after {:?}", start.elapsed());
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -129,10 +129,13 @@ async fn dead_holder_expires_for_short_lived_waiters() {
     let start = Instant::now();
     let next = loop {
         let lock = connect(&server).await.mutex("a").unwrap().ttl(TTL);
-        if let Some(next) = lock.acquire_timeout(Duration::from_millis(700)).await.unwrap() {
-            break next;
+        match lock.acquire_timeout(Duration::from_millis(700)).await {
+            Ok(Some(next)) => break next,
+            Ok(None) => {}
+            // On a busy machine, the first reply may come after so short a timeout.
+            Err(error) => assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}"),
         }
-        assert!(start.elapsed() < Duration::from_secs(20), "the lock is still held");
+        assert!(start.elapsed() < TTL * 10, "the lock is still held");
     };
     assert!(clock::now() >= dead.deadline.as_nanos());
     assert!(next.token() > dead.token);
@@ -170,15 +173,18 @@ async fn dead_reader_expires_while_short_lived_clients_write() {
 async fn abandoned_record_is_deleted() {
     let server = EtcdServer::start();
     let client = connect(&server).await;
-    let guard = acquire(&client, "kept").await;
+    let guard = acquire_short(&client, "kept").await;
     abandon(&server, "left").await;
-    // Longer than any etcd lease of a record with this TTL.
-    tokio::time::sleep(Duration::from_secs(8)).await;
+    let keys = || server.ctl(&["get", "--prefix", "--keys-only", "leasehold/r/"]);
+
+    scenarios::until("the record stays", async || {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        !keys().iter().any(|key| key == "leasehold/r/left")
+    })
+    .await;
+
     assert_eq!(guard.state(), GuardState::Held);
-    assert_eq!(
-        server.ctl(&["get", "--prefix", "--keys-only", "leasehold/r/"]),
-        ["leasehold/r/kept"]
-    );
+    assert_eq!(keys(), ["leasehold/r/kept"]);
 }
 
 #[tokio::test]

@@ -28,8 +28,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The duration of an access lease. Short, so that the tests need not wait a minute.
-const ACCESS_TTL: Duration = Duration::from_secs(4);
-const TTL: Duration = Duration::from_secs(1);
+const ACCESS_TTL: Duration = Duration::from_secs(6);
+const TTL: Duration = Duration::from_secs(4);
 
 /// So long that a test fails if it has to wait for an access lease to expire.
 const LONG_ACCESS_TTL: Duration = Duration::from_secs(120);
@@ -163,7 +163,7 @@ async fn redis_out_of_memory_counts_as_down() {
     next_token(&client).await;
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(!is_from_first(next_token(&client).await));
-    tokio::time::sleep(ACCESS_TTL * 3).await;
+    tokio::time::sleep(ACCESS_TTL * 2).await;
     assert!(!is_from_first(next_token(&client).await), "locks moved back to a full server");
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
     wait_until("locks do not move back", async || is_from_first(next_token(&client).await)).await;
@@ -315,9 +315,9 @@ async fn database_outage_loses_holds_before_access_lease_expires() {
     let client = pair.connect().await;
     let guard = acquire(&client, "a").await;
     pair.second.fail(outage());
-    tokio::time::sleep(ACCESS_TTL / 2).await;
+    tokio::time::sleep(ACCESS_TTL / 3).await;
     assert_eq!(guard.state(), GuardState::Held, "the access lease is still valid");
-    tokio::time::sleep(ACCESS_TTL / 2).await;
+    tokio::time::sleep(ACCESS_TTL * 2 / 3).await;
     assert_eq!(guard.state(), GuardState::Lost);
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);

@@ -1,5 +1,6 @@
 //! Processes are killed while they hold or wait: the delay for others, and the requests it costs.
 
+use crate::support::stopwatch::Stopwatch;
 use leasehold::{Client, Guard};
 use leasehold_testkit::child;
 use std::env;
@@ -11,8 +12,8 @@ use tokio::runtime::Runtime;
 
 /// The job of a child process: `hold` or `wait`, the URL and the resource.
 const JOB_VAR: &str = "LEASEHOLD_TEST_DEATH";
-const TTL: Duration = Duration::from_secs(1);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+const TTL: Duration = Duration::from_secs(4);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The documented allowance for scheduling delays, and an extra one for a busy machine.
 const MAX_WAKE_DELAY: Duration = Duration::from_millis(250);
 const MAX_LOAD_DELAY: Duration = Duration::from_millis(1_500);
@@ -84,14 +85,14 @@ async fn await_waiters(client: &Client, name: &str, count: usize) {
     }
 }
 
-/// Starts a waiter as a task that returns the time of its grant.
+/// Starts a waiter as a task.
 async fn spawn_waiter(
     client: &Client,
     name: &str,
     position: usize,
-) -> tokio::task::JoinHandle<(Guard, Instant)> {
+) -> tokio::task::JoinHandle<Guard> {
     let lock = client.mutex(name).unwrap().ttl(TTL).local_queue(false);
-    let waiting = tokio::spawn(async move { (lock.acquire().await.unwrap(), Instant::now()) });
+    let waiting = tokio::spawn(async move { lock.acquire().await.unwrap() });
     await_waiters(client, name, position).await;
     waiting
 }
@@ -103,11 +104,13 @@ fn recovery_time(url: &str, name: &str) -> Duration {
         let client = Client::connect(url).await.unwrap();
         let waiting = spawn_waiter(&client, name, 1).await;
         holder.kill();
-        let start = Instant::now();
-        let (guard, granted_at) = waiting.await.unwrap();
+        let start = Stopwatch::start();
+        let guard = waiting.await.unwrap();
+        let delay = start.elapsed();
+
         guard.release().await.unwrap();
         client.shutdown().await;
-        granted_at - start
+        delay
     })
 }
 
@@ -168,10 +171,13 @@ fn check_waiter_recovery(url: &str, count_requests: impl Fn() -> u64) {
         await_waiters(&client, "a", 1).await;
         let waiting = spawn_waiter(&client, "a", 2).await;
         first_waiter.kill();
-        let (before, start) = (count_requests(), Instant::now());
+        let before = count_requests();
+        let start = Stopwatch::start();
         held.release().await.unwrap();
-        let (guard, granted_at) = waiting.await.unwrap();
-        let (requests, delay) = (count_requests() - before, granted_at - start);
+        let guard = waiting.await.unwrap();
+        let delay = start.elapsed();
+        let requests = count_requests() - before;
+
         println!("behind a dead waiter: {delay:?}, {requests} requests");
         assert!(delay <= HEARTBEAT_INTERVAL * 3 + MAX_WAKE_DELAY + MAX_LOAD_DELAY, "{delay:?}");
         // Heartbeats, registry writes, and requests while the dead waiter expires.

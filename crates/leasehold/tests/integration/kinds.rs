@@ -1,6 +1,7 @@
 //! Every kind of lock on every store, and in many processes of which some are killed or paused.
 #![cfg(feature = "conformance")]
 
+use crate::support::stopwatch::Stopwatch;
 use leasehold::conformance::Store;
 use leasehold::engine::Context;
 use leasehold::{ClaimId, Client, ErrorKind, Guard, Lock};
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
-const TTL: Duration = Duration::from_secs(4);
+const TTL: Duration = Duration::from_secs(8);
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 fn runtime() -> Runtime {
@@ -182,6 +183,7 @@ const MIN_HOLD: Duration = Duration::from_millis(400);
 
 async fn check_rate_limit(one: &Client, two: &Client, max_duration: Duration) {
     let start = Instant::now();
+    let stopwatch = Stopwatch::start();
     let job = |client: &Client| {
         let lock = client.semaphore("rate", 2).unwrap().min_hold(MIN_HOLD);
         tokio::spawn(async move { lock.acquire().await.unwrap().release().await.unwrap() })
@@ -192,8 +194,9 @@ async fn check_rate_limit(one: &Client, two: &Client, max_duration: Duration) {
     }
 
     let elapsed = start.elapsed();
+    assert!(elapsed >= MIN_HOLD * 5, "{elapsed:?} for six pairs");
     // A waiter that missed a release would only retry after 2 s.
-    assert!((MIN_HOLD * 5..max_duration).contains(&elapsed), "{elapsed:?} for six pairs");
+    assert!(stopwatch.elapsed() < max_duration, "{elapsed:?} for six pairs");
 }
 
 /// The kinds of lock that have one holder at a time.

@@ -1,7 +1,7 @@
 //! Kubernetes with missing permissions, Leases of other programs, and failing API servers.
 #![cfg(feature = "kubernetes")]
 
-use crate::support::scenarios::{self, TTL, acquire, open_error};
+use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, EventKind, GuardState, LockEvent, Observer};
 use leasehold_testkit::kubernetes::{KubeServer, Namespace};
 use leasehold_testkit::proxy::Proxy;
@@ -61,11 +61,11 @@ async fn manifest_grants_required_permissions() {
 async fn lease_shows_holder_and_is_deleted_on_release() {
     let ns = Namespace::create();
     let client = connect(&ns).await;
-    let guard = acquire(&client, "deploy").await;
+    let guard = acquire_short(&client, "deploy").await;
     let spec = lease_spec(&ns, "deploy");
     let holder = spec["holderIdentity"].as_str().unwrap();
     assert!(holder.ends_with(&format!("/{}", std::process::id())), "{spec}");
-    assert!((1..=3).contains(&spec["leaseDurationSeconds"].as_u64().unwrap()), "{spec}");
+    assert!((1..=5).contains(&spec["leaseDurationSeconds"].as_u64().unwrap()), "{spec}");
     guard.release().await.unwrap();
     assert!(!ns.leases("GET", "", "").contains("\"deploy\""));
 }
@@ -74,7 +74,7 @@ async fn lease_shows_holder_and_is_deleted_on_release() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_lease_is_respected_and_taken_over_on_expiry() {
     let ns = Namespace::create();
-    let lease = r#"{"metadata":{"name":"controller"},"spec":{"holderIdentity":"pod-7_uuid","leaseDurationSeconds":3}}"#;
+    let lease = r#"{"metadata":{"name":"controller"},"spec":{"holderIdentity":"pod-7_uuid","leaseDurationSeconds":5}}"#;
     ns.leases("POST", "", lease);
     let client = connect(&ns).await;
     let lock = client.mutex("controller").unwrap().ttl(TTL);
@@ -83,9 +83,9 @@ async fn foreign_lease_is_respected_and_taken_over_on_expiry() {
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some("pod-7_uuid"));
     assert_eq!(client.resize("controller", 3).await.unwrap(), None);
     let renewed = r#"{"spec":{"renewTime":"2026-01-01T00:00:00.000000Z"}}"#;
-    tokio::time::sleep(TTL).await;
-    ns.leases("PATCH", "/controller", renewed);
+    tokio::time::sleep(TTL / 2).await;
     let start = Instant::now();
+    ns.leases("PATCH", "/controller", renewed);
 
     let guard = lock.acquire().await.unwrap();
 
@@ -205,7 +205,7 @@ async fn fastest_hand_off(one: &Client, two: &Client, ttl: Duration) -> Duration
 #[tokio::test]
 async fn dead_holder_expires_for_non_blocking_acquire() {
     let ns = Namespace::create();
-    let dead = acquire(&connect(&ns).await, "a").await.detach().await.unwrap();
+    let dead = acquire_short(&connect(&ns).await, "a").await.detach().await.unwrap();
     let start = Instant::now();
     let next = loop {
         let lock = connect(&ns).await.mutex("a").unwrap();
@@ -270,7 +270,7 @@ async fn dead_foreign_holder_expires_for_non_blocking_acquire() {
 #[tokio::test]
 async fn lease_of_dead_holder_is_deleted() {
     let ns = Namespace::create();
-    acquire(&connect(&ns).await, "job-7").await.detach().await.unwrap();
+    acquire_short(&connect(&ns).await, "job-7").await.detach().await.unwrap();
     scenarios::until("the lease stays", async || {
         acquire(&connect(&ns).await, "a").await.release().await.unwrap();
         !ns.leases("GET", "", "").contains("job-7")
@@ -282,7 +282,7 @@ async fn lease_of_dead_holder_is_deleted() {
 async fn deleted_lease_is_reported_as_loss_and_tokens_rise() {
     let ns = Namespace::create();
     let (early, late) = (connect(&ns).await, connect(&ns).await);
-    let guard = acquire(&early, "a").await;
+    let guard = acquire_short(&early, "a").await;
     ns.leases("DELETE", "/a", "");
     let next = acquire(&late, "a").await;
     assert!(next.token() > guard.token());

@@ -1,7 +1,7 @@
 //! MySQL and MariaDB with missing permissions, wrong passwords and broken connections.
 #![cfg(feature = "mysql")]
 
-use crate::support::scenarios::{self, acquire, open_error};
+use crate::support::scenarios::{self, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, Guard, GuardState};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
@@ -204,7 +204,7 @@ async fn client_disconnects_from_demoted_server() {
 async fn administrator_loses_lock_on_demoted_server() {
     let server = start_server();
     let client = Client::connect(&server.url("app")).await.unwrap();
-    let guard = acquire(&client, "a").await;
+    let guard = acquire_short(&client, "a").await;
     server.query("SET GLOBAL read_only = 1");
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert!(

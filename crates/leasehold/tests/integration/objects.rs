@@ -1,7 +1,7 @@
 //! Object storage with missing buckets, rejected credentials, throttling and failing servers.
 #![cfg(feature = "objects")]
 
-use crate::support::scenarios::{self, TTL, acquire, open_error};
+use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, GuardState};
 use leasehold_testkit::fake_bucket::{BucketState, FakeBucket, status};
 use leasehold_testkit::minio::MinioServer;
@@ -43,14 +43,14 @@ async fn connect_errors_name_the_remedy() {
 async fn lock_survives_refresh_of_expired_credentials() {
     let server = MinioServer::start();
     let client = connect(&server).await;
-    let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
 
     server.write_credentials("wrong");
     scenarios::until("no renewal failed", async || guard.state() == GuardState::InDoubt).await;
     server.write_credentials("right");
     scenarios::until("no renewal succeeds", async || guard.state() == GuardState::Held).await;
 
-    tokio::time::sleep(TTL * 2).await;
+    tokio::time::sleep(TTL * 3 / 2).await;
     assert_eq!(guard.state(), GuardState::Held);
     server.write_credentials("wrong");
     scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
@@ -241,7 +241,7 @@ async fn lock_survives_throttling() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
 
     for rejection in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
         proxy.redirect_to(serve_fixed_responses(rejection, rejection));
@@ -254,7 +254,7 @@ async fn lock_survives_throttling() {
         .await;
         proxy.redirect_to(server.port());
         proxy.reset_connections();
-        tokio::time::sleep(TTL * 2).await;
+        tokio::time::sleep(TTL * 3 / 2).await;
         assert_eq!(guard.state(), GuardState::Held);
     }
     client.mutex("b").unwrap().acquire().await.unwrap().release().await.unwrap();
@@ -265,7 +265,7 @@ async fn lock_survives_throttling() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn dead_holder_expires_for_non_blocking_acquire() {
     let server = MinioServer::start();
-    let dead = acquire(&connect(&server).await, "a").await.detach().await.unwrap();
+    let dead = acquire_short(&connect(&server).await, "a").await.detach().await.unwrap();
     let start = Instant::now();
     let next = loop {
         let lock = connect(&server).await.mutex("a").unwrap();
@@ -316,7 +316,7 @@ async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
 async fn deleted_object_is_reported_as_loss_and_tokens_rise() {
     let server = MinioServer::start();
     let (first, second) = (connect(&server).await, connect(&server).await);
-    let guard = acquire(&first, "a").await;
+    let guard = acquire_short(&first, "a").await;
     server.delete("leasehold/a");
     let next = acquire(&second, "a").await;
     assert!(next.token() > guard.token());

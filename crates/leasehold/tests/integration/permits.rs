@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::timeout;
 
-const TTL: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(4);
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 async fn new_client(store: &MemoryStore) -> Client {
@@ -116,7 +116,7 @@ async fn mutex_acts_as_writer_among_readers() {
     let _writer = timeout(MAX_WAIT, writing).await.unwrap().unwrap();
 
     // Its renewals keep all permits.
-    tokio::time::sleep(TTL * 2).await;
+    tokio::time::sleep(TTL * 5 / 4).await;
     assert!(client.rw_lock("a").unwrap().read().try_acquire().await.unwrap().is_none());
 }
 
@@ -130,7 +130,7 @@ async fn downgraded_writer_remains_reader() {
     guard.downgrade().await.unwrap();
 
     let reader = lock.read().try_acquire().await.unwrap();
-    tokio::time::sleep(TTL * 2).await;
+    tokio::time::sleep(TTL * 5 / 4).await;
     guard.check(Duration::ZERO).unwrap();
     assert!(reader.is_some() && lock.write().try_acquire().await.unwrap().is_none());
     let mutex = client.mutex("b").unwrap().acquire().await.unwrap();

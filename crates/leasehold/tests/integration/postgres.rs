@@ -1,7 +1,8 @@
 //! PostgreSQL with missing permissions, wrong passwords and broken connections.
 #![cfg(feature = "postgres")]
 
-use crate::support::scenarios::{self, TTL, acquire, open_error};
+use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
+use crate::support::stopwatch::Stopwatch;
 use leasehold::{Client, ErrorKind};
 use leasehold_testkit::clock;
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
@@ -9,7 +10,7 @@ use leasehold_testkit::proxy::Proxy;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn proxy_url(proxy: &Proxy) -> String {
     format!("postgres://postgres@127.0.0.1:{}/postgres", proxy.port())
@@ -150,13 +151,13 @@ async fn locks_work_through_proxy_that_rejects_options() {
 
 #[tokio::test]
 async fn unreachable_server_is_reported_immediately() {
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let (kind, message) = open_error("postgres://postgres@127.0.0.1:1/postgres").await;
     assert_eq!(
         (kind, &*message),
         (ErrorKind::Unavailable, "postgres: no connection to 127.0.0.1:1: no server listens there")
     );
-    assert!(start.elapsed() < Duration::from_secs(1));
+    assert!(start.elapsed() < Duration::from_millis(1_500));
 }
 
 #[tokio::test]
@@ -255,16 +256,7 @@ async fn stalled_commit_leaves_no_lock_behind() {
 async fn failed_waiter_leaves_no_queue_entry() {
     let server = PostgresServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
-    let dead = client
-        .mutex("a")
-        .unwrap()
-        .ttl(Duration::from_millis(400))
-        .acquire()
-        .await
-        .unwrap()
-        .detach()
-        .await
-        .unwrap();
+    let dead = acquire_short(&client, "a").await.detach().await.unwrap();
     server.query(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE serialization_failure; END';
          CREATE TRIGGER refuse BEFORE UPDATE ON leasehold.lock

@@ -3,6 +3,7 @@
 
 use crate::support::redis::{RedisServer, call_counts, count, residue};
 use crate::support::redis_client::{Client, NO_COOLDOWN, eventually, long_terms, name};
+use crate::support::stopwatch::Stopwatch;
 use futures_util::FutureExt;
 use leasehold::engine::{ClaimState, Operation, Request};
 use leasehold::engines::redis::RedisOptions;
@@ -612,7 +613,7 @@ async fn shutdown_does_not_wait_for_dropped_claims() {
         for resource in ["free", "held"] {
             let client = leasehold::Client::connect(&server.url()).await.unwrap();
             drop_acquires(&client, resource, delays).await;
-            let start = std::time::Instant::now();
+            let start = Stopwatch::start();
             client.shutdown().await;
             let elapsed = start.elapsed();
             assert!(elapsed < Duration::from_millis(1_500), "{resource} {delays:?}: {elapsed:?}");

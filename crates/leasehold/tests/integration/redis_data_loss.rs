@@ -6,8 +6,8 @@ use leasehold::{Client, Guard, LossReason};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A renewal is due every second, long before the lease expires.
-const TTL: Duration = Duration::from_secs(3);
+/// A renewal is due every two seconds, long before the lease expires.
+const TTL: Duration = Duration::from_secs(6);
 
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -53,7 +53,8 @@ async fn lock_survives_restart_with_persistence() {
     server.wait_until_loaded();
 
     let contender = Client::connect(&server.url()).await.unwrap();
-    let acquired = contender.mutex("a").unwrap().ttl(TTL).acquire_timeout(TTL * 2).await.unwrap();
+    let acquired =
+        contender.mutex("a").unwrap().ttl(TTL).acquire_timeout(TTL * 7 / 6).await.unwrap();
     assert!(acquired.is_none(), "the lock must still be held");
     assert!(guard.check(Duration::ZERO).is_ok());
 }

@@ -3,6 +3,7 @@
 
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{Client, NO_COOLDOWN, TIMEOUT, eventually, long_terms, name};
+use crate::support::stopwatch::Stopwatch;
 use leasehold::engine::{Event, Operation, Request};
 use leasehold::{ErrorKind, Released, Token};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply};
@@ -308,7 +309,7 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
-    let lock = client.mutex("r").unwrap().ttl(Duration::from_secs(3));
+    let lock = client.mutex("r").unwrap().ttl(Duration::from_secs(6));
     for reply in ["-upstream failure", "-ERR Connection timed out", "-UNBLOCKED force", "+hello"] {
         proxy.fake_reply_to(b"SET", reply);
         let guard = lock.acquire().await.unwrap();
@@ -316,8 +317,8 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
         // The next request that names the claim is a renewal.
         proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
         eventually("it is renewed", || proxy.has_faked_reply()).await;
-        // The renewal is retried immediately, and the next one comes a second later.
-        let is_renewed = || guard.remaining() > Duration::from_millis(2_500);
+        // The renewal is retried immediately, and the next one comes two seconds later.
+        let is_renewed = || guard.remaining() > Duration::from_millis(4_500);
         eventually("the renewal is retried", is_renewed).await;
         proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
         // The client's registry entry also names the claim, and may get the reply instead.
@@ -352,11 +353,11 @@ async fn silently_dropped_connections_time_out_only_once() {
     lock.acquire().await.unwrap().release().await.unwrap();
     proxy.forget_connections();
     assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
-    // Until it has reconnected, the client fails fast.
-    let mut attempt_start = std::time::Instant::now();
+    // Until it has reconnected, the client fails fast. A second timeout would take 2 s.
+    let mut attempt_start = Stopwatch::start();
     while let Err(error) = lock.try_acquire().await {
-        assert!(attempt_start.elapsed() < Duration::from_millis(500), "{error}");
-        attempt_start = std::time::Instant::now();
+        assert!(attempt_start.elapsed() < Duration::from_millis(1_500), "{error}");
+        attempt_start = Stopwatch::start();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

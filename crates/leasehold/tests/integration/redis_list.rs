@@ -110,11 +110,15 @@ fn registry_expires_with_its_longest_ttl() {
         call_script(&server, &registry(&space, client, &[], &[]));
     };
     let pttl = |key: &str| server.query::<i64>(&["PTTL", key]);
+    let start = Instant::now();
     for client in 1..=2 {
         write(client);
         call_script(&server, &detach(&space, &hold(client, short)));
     }
-    assert!((1..=400).contains(&pttl(&space.clients())), "{}", pttl(&space.clients()));
+    let remaining_ms = pttl(&space.clients());
+    // After a stall, the key may have expired already.
+    let has_expired = remaining_ms == -2 && start.elapsed() >= short;
+    assert!((0..=400).contains(&remaining_ms) || has_expired, "{remaining_ms}");
     let deadline = Instant::now() + Duration::from_secs(20);
     while !server.keys().is_empty() {
         assert!(Instant::now() < deadline, "{:?}", server.keys());

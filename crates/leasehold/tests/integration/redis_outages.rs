@@ -2,6 +2,7 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
+use crate::support::stopwatch::Stopwatch;
 use leasehold::{Client, ErrorKind, Guard, GuardState, LossReason, Mutex, Released};
 use leasehold_testkit::proxy::Proxy;
 use std::io::{Read, Write};
@@ -12,10 +13,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-const TTL: Duration = Duration::from_secs(2);
+const TTL: Duration = Duration::from_secs(4);
 /// A quarter of the TTL.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay that a busy machine may add to any step.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay that a busy machine may add to any step, besides the stalls that [`Stopwatch`] omits.
 const MAX_LAG: Duration = Duration::from_millis(1_500);
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
@@ -104,18 +105,18 @@ async fn check_calls(fault: &'static str, inject: fn(&mut RedisServer, &Proxy)) 
     let client = connect(&proxy.url()).await;
     inject(&mut server, &proxy);
     for timeout in [Duration::ZERO, Duration::from_millis(200), Duration::from_millis(1_200)] {
-        let start = Instant::now();
+        let start = Stopwatch::start();
         let error = lock(&client).acquire_timeout(timeout).await.expect_err(fault);
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
         let elapsed = start.elapsed();
         assert!(elapsed < timeout + MAX_LAG, "{fault}: {timeout:?} took {elapsed:?}");
     }
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let error = lock(&client).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
     let elapsed = start.elapsed();
     assert!(elapsed < HEARTBEAT_INTERVAL + MAX_LAG, "{fault}: try_acquire took {elapsed:?}");
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let error = client.inspect("a").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
     let elapsed = start.elapsed();
@@ -141,18 +142,18 @@ async fn check_cleanup(fault: &'static str, inject: fn(&mut RedisServer, &Proxy)
     let (to_shut_down, held) = hold(Duration::from_secs(60)).await;
     let to_drop = hold(Duration::from_secs(61)).await;
     inject(&mut server, &proxy);
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let result = to_release.release().await;
     let elapsed = start.elapsed();
     assert!(
         elapsed < HEARTBEAT_INTERVAL + MAX_LAG,
         "{fault}: release took {elapsed:?}: {result:?}"
     );
-    let start = Instant::now();
+    let start = Stopwatch::start();
     drop(to_drop);
     let elapsed = start.elapsed();
     assert!(elapsed < Duration::from_millis(200) + MAX_LAG, "{fault}: drop took {elapsed:?}");
-    let start = Instant::now();
+    let start = Stopwatch::start();
     to_shut_down.shutdown().await;
     let elapsed = start.elapsed();
     assert!(elapsed < Duration::from_secs(2) + MAX_LAG, "{fault}: shutdown took {elapsed:?}");
@@ -268,7 +269,9 @@ async fn demoted_server_loses_hold_in_time_and_is_waited_for() {
     let error = client.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("replica"), "{error}");
-    assert_eq!(timeout(TTL + MAX_LAG, guard.lost()).await.expect("in time"), LossReason::Expired);
+    let start = Stopwatch::start();
+    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Expired);
+    assert!(start.elapsed() < TTL + MAX_LAG, "{:?}", start.elapsed());
     let waiting = tokio::spawn({
         let lock = lock(&client);
         async move { lock.acquire().await.unwrap() }
@@ -286,11 +289,10 @@ async fn full_memory_keeps_holds_and_rejects_new_ones_until_freed() {
     let guard = lock(&one).acquire().await.unwrap();
     let waiting = spawn_waiter(&two).await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
-    let error =
-        one.mutex("b").unwrap().ttl(TTL).acquire_timeout(HEARTBEAT_INTERVAL).await.unwrap_err();
+    let error = one.mutex("b").unwrap().ttl(TTL).acquire_timeout(TTL / 2).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("memory"), "{error}");
-    sleep(TTL * 2).await;
+    sleep(TTL * 5 / 4).await;
     assert_eq!(guard.state(), GuardState::Held);
     assert_eq!(guard.release().await.unwrap(), Released::Released);
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "0"]);
@@ -310,7 +312,7 @@ async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
         let guard = lock(&one).acquire().await.unwrap();
         let waiting = spawn_waiter(&two).await;
         guard.release().await.unwrap();
-        let start = Instant::now();
+        let start = Stopwatch::start();
         let next = await_grant(waiting).await;
         assert!(start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG, "{user}: {:?}", start.elapsed());
         next.release().await.unwrap();
@@ -337,15 +339,15 @@ async fn foreign_key_without_expiry_is_polled_at_bounded_rate() {
     let (start, before) = (Instant::now(), request_count(&server));
     sleep(Duration::from_secs(4)).await;
     let sent = request_count(&server) - before;
-    // A poll per 0.1 s, a heartbeat per 0.4 to 0.5 s, a registry write per second, and rounding.
-    let max_sent = start.elapsed().as_secs_f64() * (1.0 / 0.1 + 1.0 / 0.4 + 1.0) + 3.0;
+    // A poll per 0.1 s, a heartbeat per 0.8 to 1 s, a registry write per second, and rounding.
+    let max_sent = start.elapsed().as_secs_f64() * (1.0 / 0.1 + 1.0 / 0.8 + 1.0) + 3.0;
     assert!(sent as f64 <= max_sent, "{sent} requests in {:?}", start.elapsed());
     let inspection = client.inspect("a").await.unwrap();
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some("somebody else"));
     assert_eq!(inspection.holders[0].lease_left, None);
     assert!(client.list().await.is_ok());
     server.query::<()>(&["DEL", "leasehold:a"]);
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let guard = await_grant(waiting).await;
     assert!(start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG, "{:?}", start.elapsed());
     assert_eq!(guard.release().await.unwrap(), Released::Released);
@@ -357,20 +359,24 @@ async fn plain_set_nx_px_and_leasehold_exclude_each_other() {
     let server = RedisServer::start();
     let client = connect(&server.url()).await;
     let set_nx =
-        || server.query::<Option<String>>(&["SET", "leasehold:a", "foreign", "NX", "PX", "1500"]);
+        || server.query::<Option<String>>(&["SET", "leasehold:a", "foreign", "NX", "PX", "3000"]);
     let guard = lock(&client).acquire().await.unwrap();
-    for _ in 0..10 {
+    for _ in 0..7 {
         assert_eq!(set_nx(), None, "Leasehold holds the key");
         sleep(TTL / 5).await;
     }
     guard.release().await.unwrap();
-    assert_eq!(set_nx().as_deref(), Some("OK"));
     let start = Instant::now();
+    let stopwatch = Stopwatch::start();
+    assert_eq!(set_nx().as_deref(), Some("OK"));
     assert!(lock(&client).try_acquire().await.unwrap().is_none());
     let guard = lock(&client).acquire().await.unwrap();
     let elapsed = start.elapsed();
-    assert!(elapsed >= Duration::from_millis(1_300), "the foreign lease lasted only {elapsed:?}");
-    assert!(elapsed < Duration::from_millis(1_500) + HEARTBEAT_INTERVAL + MAX_LAG, "{elapsed:?}");
+    assert!(elapsed >= Duration::from_millis(2_990), "the foreign lease lasted only {elapsed:?}");
+    assert!(
+        stopwatch.elapsed() < Duration::from_secs(3) + HEARTBEAT_INTERVAL + MAX_LAG,
+        "{elapsed:?}"
+    );
     guard.release().await.unwrap();
 }
 
@@ -423,7 +429,7 @@ async fn any_hello_rejection_falls_back_to_polling() {
         let guard = lock(&one).acquire().await.unwrap();
         let waiting = spawn_waiter(&two).await;
         guard.release().await.unwrap();
-        let start = Instant::now();
+        let start = Stopwatch::start();
         let next = await_grant(waiting).await;
         let elapsed = start.elapsed();
         assert!(elapsed < HEARTBEAT_INTERVAL + MAX_LAG, "{rejection}: {elapsed:?}");
@@ -456,7 +462,7 @@ async fn slowest_acquire(client: Client, round: u32) -> Duration {
     for n in 0..6 {
         let lock = client.mutex(format!("r{round}:{n}")).unwrap();
         tasks.push(tokio::spawn(async move {
-            let start = std::time::Instant::now();
+            let start = Stopwatch::start();
             let guard = lock.acquire().await.unwrap();
             let elapsed = start.elapsed();
             guard.release().await.unwrap();

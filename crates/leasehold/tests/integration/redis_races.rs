@@ -2,13 +2,15 @@
 #![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, residue};
+use crate::support::scenarios::until;
+use crate::support::stopwatch::Stopwatch;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use leasehold::Client;
 use leasehold_testkit::child;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// Longer than any test, so that only a release frees these locks.
@@ -22,9 +24,9 @@ fn new_runtime() -> Runtime {
 
 /// Waits until the server has no lock keys.
 fn assert_clean_within(server: &RedisServer, limit: Duration) {
-    let deadline = Instant::now() + limit;
+    let start = Stopwatch::start();
     while !residue(server).is_empty() {
-        assert!(Instant::now() < deadline, "after {limit:?} there is still {:?}", residue(server));
+        assert!(start.elapsed() < limit, "after {limit:?} there is still {:?}", residue(server));
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -56,7 +58,7 @@ fn guard_dropped_just_before_exit_frees_lock() {
         let output = process.output().unwrap();
         let has_run = String::from_utf8_lossy(&output.stdout).contains("running 1 test");
         assert!(has_run && output.status.success(), "{output:?}");
-        assert_clean_within(&server, Duration::from_secs(1));
+        assert_clean_within(&server, LONG_TTL / 20);
     }
 }
 
@@ -66,14 +68,15 @@ fn waiter_keeps_position_while_connecting_runtime_is_idle() {
     let (idle, active) = (new_runtime(), new_runtime());
     let client = idle.block_on(Client::connect(&server.url())).unwrap();
     let contender = active.block_on(Client::connect(&server.url())).unwrap();
-    let heartbeat = Duration::from_millis(500);
+    let heartbeat = Duration::from_secs(1);
     let lock = |client: &Client| client.mutex("a").unwrap().ttl(heartbeat * 4);
     let held = active.block_on(lock(&contender).acquire()).unwrap();
     let waiter_lock = lock(&client);
     // The runtime that connected does not run from here on.
     let order = active.block_on(async {
         let first = tokio::spawn(async move { waiter_lock.acquire().await.unwrap() });
-        tokio::time::sleep(heartbeat / 2).await;
+        until("no waiter", async || !contender.inspect("a").await.unwrap().waiters.is_empty())
+            .await;
         let later_lock = lock(&contender).local_queue(false);
         let second = tokio::spawn(async move { later_lock.acquire().await.unwrap() });
         tokio::time::sleep(heartbeat * 4).await;
@@ -109,9 +112,10 @@ async fn dropped_acquires_leak_no_lock_during_script_flushes() {
         async move { drop(tokio::time::timeout(limit, lock.acquire()).await) }
     });
     join_all(acquires).await;
-    let start = Instant::now();
+
     tokio::task::spawn_blocking(move || {
-        assert_clean_within(&server, Duration::from_secs(2).saturating_sub(start.elapsed()));
+        // A leaked queue entry would last 6 s.
+        assert_clean_within(&server, Duration::from_secs(3));
         stop.send(()).unwrap();
         flusher.join().unwrap();
     })
@@ -135,7 +139,7 @@ fn blocked_runtime_leaks_no_claim_after_resuming() {
             assert!((&mut acquires).now_or_never().is_none());
             thread::sleep(block_time);
             acquires.await;
-            assert_clean_within(&server, Duration::from_secs(2));
+            assert_clean_within(&server, LONG_TTL / 20);
         });
     }
 }

@@ -4,6 +4,7 @@
 use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client::{eventually, long_terms, name};
 use crate::support::redlock::Servers;
+use crate::support::stopwatch::Stopwatch;
 use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
 use leasehold::engines::redis::quorum::RedlockEngine;
 use leasehold::runtime::Runtime;
@@ -11,9 +12,9 @@ use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
 use leasehold_core::{ClaimOptions, PermitRequest, ReqNo};
 use std::time::{Duration, Instant};
 
-const TTL: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(4);
 /// Limits the leases that a restarted server may have lost, so that its quarantine is short.
-const SHORT_MAX_TTL: &str = "?max_ttl=1500ms";
+const SHORT_MAX_TTL: &str = "?max_ttl=4500ms";
 
 async fn connect(servers: &Servers) -> Client {
     connect_retrying(&servers.url(SHORT_MAX_TTL)).await
@@ -40,7 +41,7 @@ fn lock(client: &Client) -> Mutex {
 }
 
 async fn connect_error(url: &str) -> Error {
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let error = Client::connect(url).await.unwrap_err();
     assert!(start.elapsed() < Duration::from_secs(5), "{error} took {:?}", start.elapsed());
     error
@@ -139,7 +140,7 @@ async fn waiter_is_notified_if_queue_server_does_not_vote() {
         let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
         eventually("it waits", || queue_server(&servers, &name).is_some()).await;
         let is_relevant = queue_server(&servers, &name) == Some(0);
-        let start = Instant::now();
+        let start = Stopwatch::start();
         holder.release().await.unwrap();
         waiting.await.unwrap().release().await.unwrap();
         hand_offs.extend(is_relevant.then(|| start.elapsed()));
@@ -176,7 +177,7 @@ async fn lost_majority_error_names_servers_and_leaks_no_vote() {
     let client = connect(&servers).await;
     servers.0[0].kill();
     servers.0[1].kill();
-    let error = lock(&client).acquire_timeout(Duration::from_millis(300)).await.unwrap_err();
+    let error = lock(&client).acquire_timeout(Duration::from_secs(2)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     for server in &servers.0[..2] {
         assert!(error.to_string().contains(&format!("127.0.0.1:{}", server.port())), "{error}");
@@ -249,7 +250,7 @@ async fn server_unfit_for_quorum_is_rejected() {
         "{error}"
     );
     let error = connect_error(&servers.url("?max_ttl=1m")).await;
-    assert!(error.to_string().contains("?max_ttl=1500ms"), "{error}");
+    assert!(error.to_string().contains("?max_ttl=4500ms"), "{error}");
 
     // Clients with the old list and with this one could each have a majority.
     let replacement = RedisServer::start();
@@ -335,7 +336,7 @@ async fn permits_are_rejected_with_reason() {
 async fn ttl_longer_than_quarantine_is_rejected() {
     let servers = Servers::start(3);
     let client = connect(&servers).await;
-    let error = lock(&client).ttl(Duration::from_secs(2)).acquire().await.unwrap_err();
+    let error = lock(&client).ttl(Duration::from_secs(5)).acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("max_ttl"), "{error}");
 }

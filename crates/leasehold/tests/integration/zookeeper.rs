@@ -1,7 +1,7 @@
 //! ZooKeeper with wrong passwords, broken connections, lost leaders and expired sessions.
 #![cfg(feature = "zookeeper")]
 
-use crate::support::scenarios::{self, TTL, acquire, open_error};
+use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, GuardState};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::zookeeper::ZookeeperServer;
@@ -47,7 +47,7 @@ async fn connect_errors_name_the_remedy() {
 #[tokio::test]
 async fn dead_holder_expires_after_ttl_for_non_blocking_acquire() {
     let server = ZookeeperServer::start();
-    let dead = acquire(&connect(&server).await, "a").await.detach().await.unwrap();
+    let dead = acquire_short(&connect(&server).await, "a").await.detach().await.unwrap();
     assert!(connect(&server).await.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
     tokio::time::sleep(TTL + Duration::from_millis(100)).await;
     let next = connect(&server).await.mutex("a").unwrap().try_acquire().await.unwrap();
@@ -62,7 +62,7 @@ async fn deleted_node_never_admits_second_holder() {
     for renewals in 0..3 {
         acquire(&first, "a").await.release().await.unwrap();
         server.delete("/leasehold/a");
-        let guard = acquire(&second, "a").await;
+        let guard = acquire_short(&second, "a").await;
         tokio::time::sleep(TTL / 3 * renewals + TTL / 10).await;
         assert!(
             first.mutex("a").unwrap().try_acquire().await.unwrap().is_none(),
@@ -167,7 +167,7 @@ async fn holder_reconnects_first_if_connections_are_limited() {
     let proxy = Proxy::for_port(server.port());
     let url = format!("zookeeper://127.0.0.1:{}", proxy.port());
     let holder = Client::connect(&url).await.unwrap();
-    let guard = acquire(&holder, "a").await;
+    let guard = acquire_short(&holder, "a").await;
     let others = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
     let (kind, message) = open_error(&url).await;
     assert!(kind == ErrorKind::Unavailable && message.contains("maxClientCnxns"), "{message}");
@@ -179,7 +179,7 @@ async fn holder_reconnects_first_if_connections_are_limited() {
     });
     for _ in 0..3 {
         // Let the connections live for a while.
-        tokio::time::sleep(TTL).await;
+        tokio::time::sleep(TTL / 2).await;
         proxy.reset_connections();
     }
     tokio::time::sleep(TTL).await;

@@ -3,6 +3,7 @@
 
 mod stress;
 
+use crate::support::stopwatch::Stopwatch;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use leasehold::engines::memory::MemoryStore;
@@ -12,7 +13,7 @@ use leasehold::{
 };
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -197,17 +198,26 @@ async fn different_options_use_separate_queues(url: &str) {
 /// A protected resource that asserts mutual exclusion and rising tokens.
 #[derive(Default)]
 struct Resource {
-    holders: AtomicUsize,
-    max_token: AtomicU64,
+    last_token: std::sync::Mutex<u64>,
 }
 
 impl Resource {
     async fn access(&self, guard: &Guard) {
-        assert_eq!(self.holders.fetch_add(1, Ordering::SeqCst), 0, "two holders at once");
-        let before = self.max_token.swap(guard.token().as_u64(), Ordering::SeqCst);
-        assert!(before < guard.token().as_u64(), "tokens rise: {before}, then {}", guard.token());
+        let token = guard.token().as_u64();
+        {
+            let mut last_token = self.last_token.lock().unwrap();
+            // A stall may end a short lease at any point. Only a valid guard excludes others.
+            if guard.state() == GuardState::Lost {
+                return;
+            }
+            assert!(*last_token < token, "tokens rise: {last_token}, then {token}");
+            *last_token = token;
+        }
+
         tokio::task::yield_now().await;
-        self.holders.fetch_sub(1, Ordering::SeqCst);
+
+        let is_alone = *self.last_token.lock().unwrap() == token;
+        assert!(is_alone || guard.state() == GuardState::Lost, "two holders at once");
     }
 }
 
@@ -215,13 +225,14 @@ async fn clients_and_tasks_exclude_each_other_fairly(url: &str) {
     let resource = Arc::new(Resource::default());
     let clients = [connect(url).await, connect(url).await, connect(url).await];
     let turns: Vec<_> = clients.iter().map(|_| Arc::new(AtomicUsize::new(0))).collect();
-    let deadline = std::time::Instant::now() + Duration::from_millis(1_500);
+    let stopwatch = Arc::new(Stopwatch::start());
     let mut tasks = Vec::new();
     for (client, turns) in clients.iter().zip(&turns) {
         for _ in 0..8 {
             let (lock, resource, turns) = (lock(client), Arc::clone(&resource), Arc::clone(turns));
+            let stopwatch = Arc::clone(&stopwatch);
             tasks.push(tokio::spawn(async move {
-                while std::time::Instant::now() < deadline {
+                while stopwatch.elapsed() < Duration::from_millis(1_500) {
                     let guard = lock.acquire().await.unwrap();
                     resource.access(&guard).await;
                     turns.fetch_add(1, Ordering::SeqCst);
@@ -533,11 +544,11 @@ fn timeout_while_store_is_down_reports_unavailable() {
     run_test(async {
         let store = MemoryStore::new();
         let one = connect_memory(&store).await;
-        let short_lock = || lock(&one).ttl(Duration::from_millis(800));
+        let short_lock = || lock(&one).ttl(Duration::from_secs(3));
         let kind = |result: Result<Option<Guard>, leasehold::Error>| result.unwrap_err().kind();
         // The lock is free, and the queue makes a new claim.
         let held = short_lock().acquire().await.unwrap();
-        let waiter = enqueue_timeout(short_lock(), Duration::from_millis(1_500)).await;
+        let waiter = enqueue_timeout(short_lock(), Duration::from_secs(5)).await;
         store.freeze();
         assert_eq!(kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()), ErrorKind::Unavailable);
         store.thaw();
@@ -545,7 +556,7 @@ fn timeout_while_store_is_down_reports_unavailable() {
         // The next task should get the lock, but the store issues no token for it.
         let held = lock(&one).acquire().await.unwrap();
         store.fail(Some(leasehold::Error::unavailable("the store is loading")));
-        let waiter = enqueue_timeout(lock(&one), Duration::from_millis(400)).await;
+        let waiter = enqueue_timeout(lock(&one), Duration::from_secs(2)).await;
         drop(held);
         assert_eq!(kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()), ErrorKind::Unavailable);
         // No task has had the lock yet.
@@ -562,7 +573,7 @@ fn expired_hold_is_not_handed_off() {
     run_test(async {
         let store = MemoryStore::new();
         let one = connect_memory(&store).await;
-        let short_lock = || lock(&one).ttl(Duration::from_millis(600));
+        let short_lock = || lock(&one).ttl(Duration::from_secs(4));
         let held = short_lock().acquire().await.unwrap();
         let next = enqueue(short_lock()).await;
         store.freeze();
@@ -663,8 +674,8 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
 
 #[test]
 fn driver_resends_request_after_runtime_shutdown() {
-    // A request without a connection fails after two seconds. A slow machine gets several tries.
-    let is_fast = (0..5).any(|_| delay_after_runtime_shutdown() < Duration::from_millis(1_900));
+    // A request without a connection fails after two seconds.
+    let is_fast = delay_after_runtime_shutdown() < Duration::from_millis(1_500);
     assert!(is_fast, "the second task waited for the reply to the dropped request");
 }
 
@@ -684,7 +695,7 @@ fn delay_after_runtime_shutdown() -> Duration {
     first_runtime.shutdown_timeout(MAX_WAIT);
     assert!(first.is_finished());
     store.thaw();
-    let start = std::time::Instant::now();
+    let start = Stopwatch::start();
     second_runtime.block_on(async {
         granted(second).await.release().await.unwrap();
         await_empty(&one).await;

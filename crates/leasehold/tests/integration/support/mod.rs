@@ -28,5 +28,6 @@ pub mod redlock;
 pub mod scenarios;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
+pub mod stopwatch;
 #[cfg(feature = "zookeeper")]
 pub mod zookeeper;

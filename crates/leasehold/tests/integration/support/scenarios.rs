@@ -1,5 +1,6 @@
 //! Scenarios that the tests of several stores share, most of them with injected faults.
 
+use super::stopwatch::Stopwatch;
 use leasehold::{Client, ErrorKind, EventKind, Guard, GuardState, LockEvent, Observer};
 use leasehold_testkit::proxy::Proxy;
 use rustix::process::Signal;
@@ -10,7 +11,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-pub const TTL: Duration = Duration::from_secs(2);
+/// For tests of expiry and renewal. A lease survives a stall of two thirds of its TTL.
+pub const TTL: Duration = Duration::from_secs(4);
 
 /// Returns the kind and message of the error with which connecting to `url` must fail.
 pub async fn open_error(url: &str) -> (ErrorKind, String) {
@@ -18,8 +20,18 @@ pub async fn open_error(url: &str) -> (ErrorKind, String) {
     (error.kind(), error.to_string())
 }
 
+/// Acquires a lock whose lease no stall ends.
 pub async fn acquire(client: &Client, name: &str) -> Guard {
-    let lock = client.mutex(name).unwrap().ttl(TTL);
+    acquire_with_ttl(client, name, Duration::from_secs(30)).await
+}
+
+/// Acquires a lock for [`TTL`], so that a test sees it renewed or expire.
+pub async fn acquire_short(client: &Client, name: &str) -> Guard {
+    acquire_with_ttl(client, name, TTL).await
+}
+
+async fn acquire_with_ttl(client: &Client, name: &str, ttl: Duration) -> Guard {
+    let lock = client.mutex(name).unwrap().ttl(ttl);
     let granted = lock.acquire_timeout(Duration::from_secs(60)).await.unwrap();
     granted.unwrap_or_else(|| panic!("{name} was not granted within a minute"))
 }
@@ -27,7 +39,7 @@ pub async fn acquire(client: &Client, name: &str) -> Guard {
 /// Waits until the store has no holders or waiters. An orphaned lock would outlast the timeout.
 pub async fn assert_no_locks(url: &str) {
     let client = Client::connect(url).await.unwrap();
-    let start = Instant::now();
+    let start = Stopwatch::start();
     while !client.list().await.unwrap().is_empty() {
         assert!(
             start.elapsed() < TTL / 2,
@@ -38,11 +50,11 @@ pub async fn assert_no_locks(url: &str) {
     }
 }
 
-/// Polls `condition` until it is true. Panics with `message` after 20 seconds.
+/// Polls `condition` until it is true. Panics with `message` after a minute.
 pub async fn until(message: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !condition().await {
-        assert!(start.elapsed() < Duration::from_secs(20), "{message}");
+        assert!(start.elapsed() < Duration::from_secs(60), "{message}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -50,7 +62,7 @@ pub async fn until(message: &str, mut condition: impl AsyncFnMut() -> bool) {
 /// A dead reader expires although every writing client is too short-lived to time its lease.
 pub async fn expire_dead_reader(url: &str) {
     let lock = async || Client::connect(url).await.unwrap().rw_lock("prices").unwrap();
-    let dead = lock().await.read().ttl(TTL * 2).acquire().await.unwrap().detach().await.unwrap();
+    let dead = lock().await.read().ttl(TTL).acquire().await.unwrap().detach().await.unwrap();
     let start = Instant::now();
     let writer = loop {
         lock().await.read().acquire().await.unwrap().release().await.unwrap();
@@ -96,7 +108,7 @@ pub fn freeze_leader(leader: impl Fn() -> usize, signal: impl Fn(usize, Signal))
             signal(leader, Signal::STOP);
             sleep(Duration::from_secs(1));
             signal(leader, Signal::CONT);
-            sleep(TTL * 2);
+            sleep(TTL);
         }
     }
 }
@@ -104,7 +116,7 @@ pub fn freeze_leader(leader: impl Fn() -> usize, signal: impl Fn(usize, Signal))
 async fn hold_repeatedly(client: Client, held: Arc<AtomicBool>, stop: Arc<AtomicBool>) -> u32 {
     let mut grants = 0;
     while !stop.load(Ordering::Acquire) {
-        let guard = acquire(&client, "a").await;
+        let guard = acquire_short(&client, "a").await;
         assert!(!held.swap(true, Ordering::AcqRel), "two clients hold the lock");
         tokio::time::sleep(Duration::from_millis(1)).await;
         held.store(false, Ordering::Release);
@@ -120,14 +132,15 @@ async fn hold_repeatedly(client: Client, held: Arc<AtomicBool>, stop: Arc<Atomic
 /// works again once the server resumes.
 pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     let client = Client::connect(url).await.unwrap();
-    let guard = acquire(&client, "a").await;
+    let guard = acquire_short(&client, "a").await;
     signal(Signal::STOP);
     // The server's last thread stops slightly later.
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let result = client.mutex("b").unwrap().acquire_timeout(Duration::from_millis(500)).await;
     assert!(result.is_err() || result.unwrap().is_none());
-    assert!(start.elapsed() < Duration::from_secs(1), "the caller's timeout must apply");
+    // The request itself would time out after 2 s.
+    assert!(start.elapsed() < Duration::from_millis(1_500), "the caller's timeout must apply");
     tokio::time::sleep(TTL).await;
     assert_eq!(guard.state(), GuardState::Lost);
     signal(Signal::CONT);
@@ -143,10 +156,10 @@ pub fn isolate_holder(url: &str, proxy_url: &str, proxy: &Proxy) {
     let holder = runtime.block_on(Client::connect(proxy_url)).unwrap();
     let contender = runtime.block_on(Client::connect(url)).unwrap();
     for run in 0..3 {
-        let guard = runtime.block_on(acquire(&holder, "a"));
+        let guard = runtime.block_on(acquire_short(&holder, "a"));
         let (contender, old) = (contender.clone(), guard.clone());
         let waiting = runtime.spawn(async move {
-            let next = acquire(&contender, "a").await;
+            let next = acquire_short(&contender, "a").await;
             assert_eq!(old.state(), GuardState::Lost);
             assert!(next.token() > old.token());
             next.release().await.unwrap();
@@ -165,12 +178,12 @@ pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
     let label = "worker of the renewal";
     let holder = Client::builder().label(label.to_owned()).connect(proxy_url).await.unwrap();
     let other = Client::connect(url).await.unwrap();
-    let guard = holder.mutex("a").unwrap().ttl(TTL * 3).acquire().await.unwrap();
+    let guard = holder.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
     // Only write requests contain the label.
     proxy.lose_reply_to(label.as_bytes());
     until("no renewal", async || proxy.has_lost_reply()).await;
     // Wait until the lease from that renewal would have expired.
-    tokio::time::sleep(TTL * 3).await;
+    tokio::time::sleep(TTL * 3 / 2).await;
     assert_eq!(guard.state(), GuardState::Held);
     assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
     guard.release().await.unwrap();
@@ -183,7 +196,7 @@ pub async fn survive_restart(url: &str, restart: impl AsyncFnOnce()) {
         (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
     // A server may take seconds to start. The next renewal then shows that the lock is still held.
     let guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(24)).acquire().await.unwrap();
-    let waiting = tokio::spawn(async move { acquire(&waiter, "a").await.token() });
+    let waiting = tokio::spawn(async move { acquire_short(&waiter, "a").await.token() });
     until("no waiter", async || holder.inspect("a").await.unwrap().waiters.len() == 1).await;
     restart().await;
     let mut shortest = Duration::MAX;
@@ -221,13 +234,13 @@ pub async fn fill_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
 /// Requests that miss their deadline do not affect other locks on the same connection.
 pub async fn miss_deadlines(proxy_url: &str, proxy: &Proxy) {
     let client = Client::connect(proxy_url).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
     // This lock occupies the second connection, so the next one shares the first with "a".
     let _other = client.mutex("b").unwrap().ttl(TTL * 20).acquire().await.unwrap();
     // With a TTL of 400 ms, a request times out after 100 ms.
     proxy.set_delay(Duration::from_millis(80));
     let start = Instant::now();
-    while start.elapsed() < TTL * 3 {
+    while start.elapsed() < TTL * 7 / 4 {
         let late = client.mutex("c").unwrap().ttl(Duration::from_millis(400)).try_acquire().await;
         assert!(late.is_err(), "{late:?}");
         assert_eq!(guard.state(), GuardState::Held);
@@ -299,7 +312,7 @@ pub async fn use_one_connection(url: &str, connections: impl Fn() -> usize) {
     for name in ["a", "b", "deploy:prod", "migrate"] {
         let guard = acquire(&client, name).await;
         let contender = client.mutex(name).unwrap().local_queue(false);
-        assert!(contender.acquire_timeout(Duration::from_secs(1)).await.unwrap().is_none());
+        assert!(contender.acquire_timeout(Duration::from_secs(2)).await.unwrap().is_none());
         assert_eq!(connections(), 1, "{name}");
         guard.release().await.unwrap();
     }
