@@ -107,7 +107,7 @@ fn json_output_has_stable_shape() {
 #[test]
 fn release_exits_70_if_another_claim_holds_the_lock() {
     let dir = TestDir::new();
-    let first = out(&dir.output(&["acquire", "a", "--ttl", "400ms"]));
+    let first = out(&dir.output(&["acquire", "a", "--ttl", "3s"]));
     let first = first.lines().next().unwrap().strip_prefix("claim=").unwrap().to_string();
     let second = out(&dir.output(&["acquire", "a", "--json", "--ttl", "1m"]));
     let second =

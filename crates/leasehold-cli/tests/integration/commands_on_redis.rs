@@ -294,7 +294,7 @@ fn each_failure_has_its_exit_code() {
         code(&command.env("LEASEHOLD_URL", url).output().unwrap())
     };
     let good_url = env.server.url().replace("//", "//:hunter2@");
-    let run = ["run", "a", "--wait", "1s", "--", "true"];
+    let run = ["run", "a", "--wait", "3s", "--", "true"];
     assert_eq!(code_at(&good_url, &run), 0);
     assert_eq!(code_at(&env.server.url().replace("//", "//:wrong@"), &run), 77);
     assert_eq!(code_at(&env.server.url(), &run), 77);

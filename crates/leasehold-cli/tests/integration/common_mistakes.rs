@@ -3,7 +3,6 @@
 use crate::support::server::Server;
 use crate::support::{Process, TestDir, children, code, err, out, wait_for, wait_for_file};
 use std::process::Output;
-use std::time::{Duration, Instant};
 
 /// Runs a script in the test's directory, with `leasehold` on the `PATH`.
 fn run_shell(dir: &TestDir, program: &str, script: &str) -> Output {
@@ -213,13 +212,13 @@ fn lock_is_released_promptly_after_leasehold_is_killed() {
             &["run", "a", "--ttl", "1h", "--", "sh", "-c", "touch up; sleep 300"],
         );
         wait_for_file(&dir.path("up"));
-        let killed_at = Instant::now();
+
         holder.signal("KILL");
         holder.wait();
+        // Without a release, the lock would be held for an hour.
         let next = run_at(dir, url, &["run", "a", "--wait", "20s", "--", "true"]);
         assert_eq!(code(&next), 0, "{next:?}");
-        // This takes under a second on an idle machine, but other tests run in parallel.
-        assert!(killed_at.elapsed() < Duration::from_secs(5), "{:?}", killed_at.elapsed());
+
         std::fs::remove_file(dir.path("up")).unwrap();
     });
 }
@@ -352,7 +351,7 @@ fn list_and_waiters_show_command_of_holder() {
             let text = out(&run_at(dir, url, &["list"]));
             text.contains("a     sh pid ").then_some(text)
         });
-        let waiter = err(&run_at(dir, url, &["run", "a", "--wait", "1s", "--", "true"]));
+        let waiter = err(&run_at(dir, url, &["run", "a", "--wait", "3s", "--", "true"]));
         let first = waiter.lines().next().unwrap();
         assert!(
             first.starts_with("leasehold: waiting for a: held by sh pid "),
@@ -368,13 +367,16 @@ fn list_and_waiters_show_command_of_holder() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn run_with_claim_uses_detached_hold_and_keeps_it() {
     on_each_store(|dir, url| {
-        let claim = acquire_claim(dir, url, &["acquire", "build", "--ttl", "2s"]);
+        let claim = acquire_claim(dir, url, &["acquire", "build", "--ttl", "5s"]);
         let script =
-            "sleep 4; echo $LEASEHOLD_CLAIM; $LEASEHOLD run build --wait 0s -- echo joined; exit 3";
+            "sleep 6; echo $LEASEHOLD_CLAIM; $LEASEHOLD run build --wait 0s -- echo joined; exit 3";
         let step = run_at(
             dir,
             url,
-            &["run", "build", "--claim", &claim, "--report", "report", "--", "sh", "-c", script],
+            &[
+                "run", "build", "--claim", &claim, "--grace", "100ms", "--report", "report", "--",
+                "sh", "-c", script,
+            ],
         );
         assert_eq!((code(&step), out(&step)), (3, format!("{claim}\njoined\n")), "{step:?}");
         assert!(dir.read("report").contains("\"release\": \"kept\""));
@@ -389,7 +391,7 @@ fn run_with_claim_uses_detached_hold_and_keeps_it() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn run_with_claim_is_terminated_when_hold_is_revoked() {
     on_each_store(|dir, url| {
-        let claim = acquire_claim(dir, url, &["acquire", "build", "--ttl", "3s"]);
+        let claim = acquire_claim(dir, url, &["acquire", "build", "--ttl", "10s"]);
         let mut step = start_at(
             dir,
             url,

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 /// Shorter than the default of one minute.
-const ACCESS_LEASE_TTL: Duration = Duration::from_secs(4);
+const ACCESS_LEASE_TTL: Duration = Duration::from_secs(6);
 
 #[test]
 fn commands_use_database_when_redis_dies() {
@@ -23,10 +23,20 @@ fn commands_use_database_when_redis_dies() {
         command
     };
     let next_token = || {
-        let output =
-            leasehold(&["run", "a", "--ttl", "1s", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"])
-                .output()
-                .unwrap();
+        let output = leasehold(&[
+            "run",
+            "a",
+            "--ttl",
+            "4s",
+            "--grace",
+            "100ms",
+            "--",
+            "sh",
+            "-c",
+            "echo $LEASEHOLD_TOKEN",
+        ])
+        .output()
+        .unwrap();
         assert_eq!(code(&output), 0, "{}", err(&output));
         out(&output).trim().parse::<u64>().unwrap()
     };
@@ -43,8 +53,10 @@ fn commands_use_database_when_redis_dies() {
     assert_eq!(code(&rejected), 64);
 
     // A killed process keeps its access lease until it expires.
-    let killed =
-        dir.start_command("dead", leasehold(&["run", "b", "--ttl", "1s", "--", "sleep", "60"]));
+    let killed = dir.start_command(
+        "dead",
+        leasehold(&["run", "b", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "60"]),
+    );
     killed.only_child();
     wait_for("the lock", || {
         out(&leasehold(&["list"]).output().unwrap()).contains("b ").then_some(())
@@ -56,8 +68,10 @@ fn commands_use_database_when_redis_dies() {
     assert!(second >> 53 > first >> 53, "not a token from the database: {first} {second}");
     assert!(started.elapsed() < ACCESS_LEASE_TTL * 4, "it took {:?}", started.elapsed());
 
-    let mut holder =
-        dir.start_command("held", leasehold(&["run", "c", "--ttl", "1s", "--", "sleep", "60"]));
+    let mut holder = dir.start_command(
+        "held",
+        leasehold(&["run", "c", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "60"]),
+    );
     wait_for("the lock", || {
         out(&leasehold(&["list"]).output().unwrap()).contains("c ").then_some(())
     });

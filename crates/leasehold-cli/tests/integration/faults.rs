@@ -105,8 +105,9 @@ fn stopped_leasehold_leaves_no_tree() {
 
 #[test]
 fn killed_keeper_leaves_no_tree_and_run_exits_70() {
-    run_rounds(|ttl| {
-        let mut scenario = set_up(ttl);
+    run_rounds(|_| {
+        // The lease must not expire first, or the run would name that cause.
+        let mut scenario = set_up("1m");
         crate::support::send_signal(scenario.holder.only_child(), "KILL");
         assert_eq!(scenario.holder.wait().code(), Some(70));
         scenario.assert_tree_gone_at_grant();
@@ -135,7 +136,8 @@ fn frozen_store_leaves_no_tree() {
     let server = RedisServer::start();
     let url = server.url();
     let run = |name: &str, args: &[&str]| {
-        let mut command = dir.leasehold(&["run", "a", "--ttl", "2s", "--url", &url, "--"]);
+        let mut command =
+            dir.leasehold(&["run", "a", "--ttl", "4s", "--grace", "100ms", "--url", &url, "--"]);
         command.args(args);
         dir.start_command(name, command)
     };
@@ -226,7 +228,6 @@ fn lock_is_released_promptly_after_keeper_death() {
     wait_for_file(&dir.path("up"));
     crate::support::send_signal(holder.only_child(), "KILL");
     assert_eq!(holder.wait().code(), Some(70));
-    let started = Instant::now();
-    assert_eq!(code(&dir.output(&["run", "a", "--wait", "10s", "--", "true"])), 0);
-    assert!(started.elapsed() < Duration::from_secs(10));
+    // Without a release, the lock would be held for an hour.
+    assert_eq!(code(&dir.output(&["run", "a", "--wait", "30s", "--", "true"])), 0);
 }

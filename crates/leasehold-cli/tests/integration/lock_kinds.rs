@@ -269,7 +269,7 @@ fn keeper_of_killed_run_releases_all_locks_with_one_client() {
 fn run_releases_other_locks_if_one_is_not_granted() {
     on_each_store(|env| {
         let holder = vec![env.hold("holder", &["b"])];
-        let both = ["run", "b", "a", "--wait", "1s", "--min-hold", "10m", "--", "touch", "ran"];
+        let both = ["run", "b", "a", "--wait", "3s", "--min-hold", "10m", "--", "touch", "ran"];
         let output = env.output(&both);
         assert_eq!(code(&output), 75, "{output:?}");
         assert!(err(&output).contains("b was not granted") && !env.dir.path("ran").exists());
@@ -282,7 +282,7 @@ fn run_releases_other_locks_if_one_is_not_granted() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn command_is_terminated_when_any_lock_is_lost() {
     on_each_store(|env| {
-        let args = ["run", "a", "b", "--ttl", "3s", "--", "sh", "-c", "touch up; sleep 300"];
+        let args = ["run", "a", "b", "--ttl", "10s", "--", "sh", "-c", "touch up; sleep 300"];
         let mut run = env.start("run", &args);
         wait_for_file(&env.dir.path("up"));
         assert_eq!(env.code(&["release", "b", "--force"]), 0);
@@ -306,7 +306,7 @@ fn command_is_terminated_when_any_lock_is_lost() {
 fn lock_lost_while_waiting_for_next_is_in_report() {
     on_each_store(|env| {
         let holder = vec![env.hold("holder", &["b"])];
-        let both = ["run", "a", "b", "--ttl", "3s", "--report", "report", "--", "touch", "ran"];
+        let both = ["run", "a", "b", "--ttl", "10s", "--report", "report", "--", "touch", "ran"];
         let mut run = env.start("run", &both);
         wait_for("the first lock", || {
             let lock = json(&env.output(&["inspect", "a", "--json"]));
@@ -376,7 +376,7 @@ fn candidates_lead_in_turn_and_campaign_again_after_loss() {
         };
         let candidate = |address: &str| {
             let job = "echo $LEASEHOLD_TOKEN >> $0; sleep 300";
-            let args = ["elect", "e", "--ttl", "3s", "--address", address, "--", "sh", "-c", job];
+            let args = ["elect", "e", "--ttl", "10s", "--address", address, "--", "sh", "-c", job];
             env.start(&format!("elect-{address}"), &[&args[..], &[address]].concat())
         };
         let mut one = candidate("one");

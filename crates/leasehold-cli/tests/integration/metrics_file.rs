@@ -62,12 +62,11 @@ fn failed_command_is_recorded_and_umask_is_ignored() {
 fn busy_lock_is_recorded_regardless_of_exit_code() {
     let dir = TestDir::new();
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "1h"])), 0);
-    let busy =
-        dir.output(&["run", "a", "--wait", "300ms", "--metrics-file", "a.prom", "--", "true"]);
+    let busy = dir.output(&["run", "a", "--wait", "2s", "--metrics-file", "a.prom", "--", "true"]);
     assert_eq!(code(&busy), 75);
     assert_eq!(read_outcome(&dir, "a.prom", "a"), ([0.0, 1.0, 0.0, 0.0], 75.0));
     let (waited, held) = wait_and_hold_secs(&dir, "a.prom", "a");
-    assert!(waited >= 0.3 && held == 0.0, "waited {waited}, held {held}");
+    assert!(waited >= 2.0 && held == 0.0, "waited {waited}, held {held}");
     let skipped = dir.output(&[
         "run",
         "a",
@@ -92,7 +91,7 @@ fn lost_lock_is_recorded() {
         "run",
         "a",
         "--ttl",
-        "2s",
+        "10s",
         "--metrics-file",
         "a.prom",
         "--",

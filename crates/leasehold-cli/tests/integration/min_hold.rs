@@ -102,7 +102,19 @@ fn reopen_cancels_cooldown_but_not_live_hold() {
 #[test]
 fn reopen_does_not_cancel_lock_delay() {
     let dir = TestDir::new();
-    let args = ["run", "cron", "--ttl", "400ms", "--lock-delay", "10m", "--", "sleep", "300"];
+    let args = [
+        "run",
+        "cron",
+        "--ttl",
+        "4s",
+        "--grace",
+        "100ms",
+        "--lock-delay",
+        "10m",
+        "--",
+        "sleep",
+        "300",
+    ];
     let mut run = dir.start("run", &args);
     let keeper = run.only_child();
     // Kill both, as in a power cut, so that neither releases the lock.

@@ -60,8 +60,9 @@ fn relative_path_to_same_store_is_joined() {
 #[test]
 fn outer_run_releases_only_after_last_inner_run_exits() {
     let dir = TestDir::new();
-    let script = "$LEASEHOLD run a -- sh -c 'touch in; sleep 2; touch late' & until [ -e in ]; do sleep 0.05; done; exit 5";
-    let mut outer = dir.start("outer", &["run", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    let script = "$LEASEHOLD run a -- sh -c 'touch in; sleep 5; touch late' & until [ -e in ]; do sleep 0.05; done; exit 5";
+    let mut outer = dir
+        .start("outer", &["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script]);
     wait_for_file(&dir.path("in"));
     let output = dir.output(&["run", "a", "--", "ls", "late"]);
     assert_eq!(
@@ -91,7 +92,7 @@ fn run_outside_process_tree_never_joins() {
 fn inner_run_is_terminated_when_outer_lock_is_lost() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a -- bash -c 'exec 9>tree; flock 9; trap \"\" TERM; touch in; while :; do sleep 0.05; done'";
-    let mut outer = dir.start("outer", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
+    let mut outer = dir.start("outer", &["run", "a", "--ttl", "10s", "--", "sh", "-c", script]);
     wait_for_file(&dir.path("in"));
     let mut waiter = dir.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
     wait_for("the waiter", || (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
@@ -106,7 +107,7 @@ fn inner_run_is_terminated_when_outer_lock_is_lost() {
 fn inner_run_detects_loss_if_outer_run_only_warns() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a --report inner -- sh -c 'touch in; sleep 60'; echo $? > code";
-    let args = ["run", "a", "--ttl", "3s", "--on-lost", "warn", "--", "sh", "-c", script];
+    let args = ["run", "a", "--ttl", "10s", "--on-lost", "warn", "--", "sh", "-c", script];
     let mut outer = dir.start("outer", &args);
     wait_for_file(&dir.path("in"));
 
@@ -139,7 +140,7 @@ fn lost_lock_cannot_be_joined() {
 fn inner_run_reacquires_after_outer_run_warns_of_loss() {
     let dir = TestDir::new();
     let script = "touch in; until [ -e go ]; do sleep 0.05; done; $LEASEHOLD run a -- touch again";
-    let args = ["run", "a", "--ttl", "3s", "--on-lost", "warn", "--", "sh", "-c", script];
+    let args = ["run", "a", "--ttl", "10s", "--on-lost", "warn", "--", "sh", "-c", script];
     let mut outer = dir.start("outer", &args);
     wait_for_file(&dir.path("in"));
     assert_eq!(code(&dir.output(&["release", "a", "--force", "--now"])), 0);
@@ -173,7 +174,7 @@ fn inner_run_stops_if_outer_run_and_keeper_are_killed() {
 fn inner_command_is_killed_in_time_if_outer_run_is_killed() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a -- bash -c 'exec 9>tree; flock 9; trap \"\" TERM; touch in; while :; do sleep 0.05; done'";
-    let outer = dir.start("outer", &["run", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    let outer = dir.start("outer", &["run", "a", "--ttl", "10s", "--", "sh", "-c", script]);
     wait_for_file(&dir.path("in"));
     let mut waiter = dir.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
     wait_for("the waiter", || (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));

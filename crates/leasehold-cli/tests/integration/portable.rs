@@ -19,7 +19,7 @@ fn assert_group_gone_at_grant(dir: &TestDir) {
 #[test]
 fn expired_lease_kills_process_group_in_time() {
     let dir = TestDir::new();
-    let mut holder = start_holder(&dir, &["--ttl", "3s", "--no-renew"], GROUP_SCRIPT);
+    let mut holder = start_holder(&dir, &["--ttl", "5s", "--no-renew"], GROUP_SCRIPT);
     wait_for_file(&dir.path("up"));
 
     assert_group_gone_at_grant(&dir);
@@ -29,7 +29,7 @@ fn expired_lease_kills_process_group_in_time() {
 #[test]
 fn killed_leasehold_leaves_no_process_group() {
     let dir = TestDir::new();
-    let holder = start_holder(&dir, &["--ttl", "3s"], GROUP_SCRIPT);
+    let holder = start_holder(&dir, &["--ttl", "10s"], GROUP_SCRIPT);
     wait_for_file(&dir.path("up"));
 
     holder.signal("KILL");

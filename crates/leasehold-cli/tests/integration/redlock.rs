@@ -48,11 +48,19 @@ fn run_holds_lock_and_second_run_waits() {
     let env = TestEnv::new();
     let mut holder = env.dir.start_command(
         "holder",
-        env.leasehold(&["run", "a", "--", "sh", "-c", "touch began; sleep 1"]),
+        env.leasehold(&[
+            "run",
+            "a",
+            "--",
+            "sh",
+            "-c",
+            "touch began; until test -e go; do sleep 0.05; done; sleep 1",
+        ]),
     );
     crate::support::wait_for_file(&env.dir.path("began"));
 
     assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    std::fs::write(env.dir.path("go"), "").unwrap();
     let waiter = env.output(&["run", "a", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]);
 
     assert!(holder.wait().success());

@@ -181,8 +181,8 @@ fn exit_codes_are_stable() {
     assert_eq!(run(&["--ttl", "10", "--", "true"]), 64);
     assert_eq!(run(&["--url", "redis://127.0.0.1:1", "--wait", "0s", "--", "true"]), 69);
     assert_eq!(run(&["--ttl", "1s", "--no-renew", "--", "sleep", "60"]), 70);
-    let warned = ["--ttl", "1s", "--no-renew", "--on-lost", "warn", "--", "sh", "-c"];
-    assert_eq!(run(&[&warned[..], &["sleep 2; exit 9"]].concat()), 9);
+    let warned = ["--ttl", "4s", "--no-renew", "--on-lost", "warn", "--", "sh", "-c"];
+    assert_eq!(run(&[&warned[..], &["sleep 5; exit 9"]].concat()), 9);
 
     let mut holder = place.start("holder", &["run", "a", "--", "sh", "-c", "touch up; sleep 60"]);
     wait_for_file(&place.path("up"));

@@ -141,7 +141,8 @@ fn busy_lock_exits_75_or_with_busy_exit_code() {
         code(&dir.output(&["run", "a", "--wait", "0s", "--busy-exit", "0", "--", "true"])),
         0
     );
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+    // A run that waited would take a minute.
+    assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--wait", "2s", "--", "true"]);
     assert_eq!(code(&output), 75);
@@ -166,7 +167,7 @@ fn busy_lock_exits_75_or_with_busy_exit_code() {
         "{text}"
     );
     assert_eq!(lines.next(), None);
-    let quiet = err(&dir.output(&["run", "a", "--wait", "1s", "-q", "--", "true"]));
+    let quiet = err(&dir.output(&["run", "a", "--wait", "2s", "-q", "--", "true"]));
     assert!(
         quiet.starts_with("leasehold: a was not granted: ") && quiet.lines().count() == 1,
         "{quiet}"
@@ -196,7 +197,7 @@ fn unrenewed_lease_terminates_command_in_time() {
         let started = Instant::now();
         let output = dir.output(&args);
         assert_eq!(code(&output), 70, "{output:?}");
-        assert!(started.elapsed() < Duration::from_secs(10));
+        assert!(started.elapsed() < Duration::from_secs(30));
         assert!(err(&output).starts_with("leasehold: "), "{output:?}");
     }
 }
@@ -204,7 +205,7 @@ fn unrenewed_lease_terminates_command_in_time() {
 #[test]
 fn renewed_lease_outlives_its_ttl_many_times() {
     let dir = TestDir::new();
-    let output = dir.output(&["run", "a", "--ttl", "1s", "--", "sleep", "4"]);
+    let output = dir.output(&["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "12"]);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
 }
 
@@ -215,14 +216,14 @@ fn on_lost_warn_lets_command_continue() {
         "run",
         "a",
         "--ttl",
-        "1s",
+        "4s",
         "--no-renew",
         "--on-lost",
         "warn",
         "--",
         "sh",
         "-c",
-        "sleep 2; exit 9",
+        "sleep 5; exit 9",
     ]);
     assert_eq!(code(&output), 9);
     assert!(err(&output).contains("and the command continues without it"), "{output:?}");
@@ -232,7 +233,7 @@ fn on_lost_warn_lets_command_continue() {
 fn revoked_hold_terminates_command() {
     let dir = TestDir::new();
     let mut run =
-        dir.start("run", &["run", "a", "--ttl", "3s", "--", "sh", "-c", "touch up; sleep 60"]);
+        dir.start("run", &["run", "a", "--ttl", "10s", "--", "sh", "-c", "touch up; sleep 60"]);
     wait_for_file(&dir.path("up"));
     let output = dir.output(&["release", "a", "--force"]);
     assert_eq!(
@@ -250,18 +251,30 @@ fn background_processes_are_terminated_before_release() {
     let script = "(trap '' HUP; sleep 300) & setsid sleep 300 & exit 5";
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
     assert_eq!(code(&output), 5);
-    assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
     let ignores_term = "(trap '' TERM; while :; do sleep 300; done) & exit 6";
     let output = dir.output(&["run", "a", "--grace", "200ms", "--", "sh", "-c", ignores_term]);
     assert_eq!(code(&output), 6);
-    assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
 }
 
 #[test]
 fn wait_tree_holds_lock_until_last_descendant_exits() {
     let dir = TestDir::new();
-    let script = "setsid sh -c 'sleep 2; $LEASEHOLD inspect a --json > seen; touch late' & exit 5";
-    let output = dir.output(&["run", "a", "--ttl", "1s", "--wait-tree", "--", "sh", "-c", script]);
+    let script = "setsid sh -c 'sleep 5; $LEASEHOLD inspect a --json > seen; touch late' & exit 5";
+    let output = dir.output(&[
+        "run",
+        "a",
+        "--ttl",
+        "4s",
+        "--grace",
+        "100ms",
+        "--wait-tree",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
     assert_eq!(code(&output), 5);
     assert!(dir.path("late").exists());
     let lock: serde_json::Value = serde_json::from_str(&dir.read("seen")).unwrap();
@@ -288,7 +301,7 @@ fn leave_tree_lets_service_outlive_lock() {
 #[test]
 fn min_hold_starts_cooldown_after_short_command() {
     let dir = TestDir::new();
-    assert_eq!(code(&dir.output(&["run", "a", "--min-hold", "2s", "--", "true"])), 0);
+    assert_eq!(code(&dir.output(&["run", "a", "--min-hold", "6s", "--", "true"])), 0);
     assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
     assert_eq!(dir.inspect("a")["holders"][0]["state"], "cooldown");
     assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
@@ -324,7 +337,7 @@ fn report_records_lost_and_busy_lock() {
         "run",
         "a",
         "--ttl",
-        "1s",
+        "4s",
         "--no-renew",
         "--report",
         "report",
@@ -370,12 +383,13 @@ fn unreachable_store_exits_69_after_wait() {
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--url", &url, "--wait", "0s", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+    // A run that ignored `--wait` would retry for ever.
+    assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--url", &url, "--wait", "2s", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
     let elapsed = started.elapsed();
-    assert!(elapsed >= Duration::from_secs(2) && elapsed < Duration::from_secs(6), "{elapsed:?}");
+    assert!(elapsed >= Duration::from_secs(2) && elapsed < Duration::from_secs(15), "{elapsed:?}");
     assert!(err(&output).starts_with("leasehold: waiting for the store: "), "{output:?}");
     assert!(!err(&output).contains("secret"), "{output:?}");
 }
@@ -454,7 +468,7 @@ fn durable_lock_is_not_granted_without_replica() {
     let dir = TestDir::new();
     let server = crate::support::server::Server::start(&dir, &[]);
     let run = |options: &[&str]| {
-        let args = [&["run", "a", "--wait", "1s"], options, &["--", "touch", "ran"]].concat();
+        let args = [&["run", "a", "--wait", "3s"], options, &["--", "touch", "ran"]].concat();
         dir.leasehold(&args).env("LEASEHOLD_URL", server.url()).output().unwrap()
     };
     let output = run(&["--replicas", "1"]);

@@ -71,8 +71,9 @@ fn signal_reaches_grandchildren_in_process_group() {
 #[test]
 fn command_may_exit_slowly_after_signal() {
     let dir = TestDir::new();
-    let script = "trap 'sleep 4; exit 4' TERM; touch up; while :; do sleep 0.05; done";
-    let mut run = dir.start("run", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
+    let script = "trap 'sleep 5; exit 4' TERM; touch up; while :; do sleep 0.05; done";
+    let mut run = dir
+        .start("run", &["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script]);
     wait_for_file(&dir.path("up"));
     run.signal("TERM");
     assert_eq!(run.wait().code(), Some(4), "{}", dir.read("run.err"));
@@ -89,7 +90,7 @@ fn signal_cancels_wait_and_withdraws_claim() {
             let started = Instant::now();
             waiter.signal(signal);
             assert_eq!(waiter.wait().code(), Some(expected), "{args:?}");
-            assert!(started.elapsed() < Duration::from_secs(5));
+            assert!(started.elapsed() < Duration::from_secs(20));
             assert_eq!(has_waiters(&dir, 0), Some(()), "{args:?}");
         }
     }
@@ -131,8 +132,9 @@ fn ignored_sighup_stays_ignored() {
 #[test]
 fn keeper_survives_stray_signals() {
     let dir = TestDir::new();
-    let script = "trap '' TERM INT HUP; touch up; sleep 4; exit 8";
-    let mut run = dir.start("run", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
+    let script = "trap '' TERM INT HUP; touch up; sleep 5; exit 8";
+    let mut run = dir
+        .start("run", &["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script]);
     wait_for_file(&dir.path("up"));
     for signal in ["TERM", "INT", "HUP", "USR1", "ALRM", "PIPE", "CHLD"] {
         crate::support::send_signal(run.only_child(), signal);

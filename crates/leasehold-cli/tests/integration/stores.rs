@@ -49,8 +49,6 @@ fn check_commands(url: &str) {
     let mut holder = dir.leasehold(&[
         "run",
         "order:1",
-        "--ttl",
-        "2s",
         "--",
         "sh",
         "-c",
@@ -140,18 +138,18 @@ fn check_wait_timeout(url: &str, signal: impl Fn(Signal)) {
         ["run", "order:3", "--", "sh", "-c", "touch up; until test -e go; do sleep 0.05; done"];
     let mut holder = dir.start_command("held", command(&hold_args));
     wait_for("the command", || dir.path("up").exists().then_some(()));
-    let started = Instant::now();
+
     let mut waiter =
-        dir.start_command("late", command(&["run", "order:3", "--wait", "2s", "--", "true"]));
+        dir.start_command("late", command(&["run", "order:3", "--wait", "3s", "--", "true"]));
     wait_for("the waiter", || dir.read("late.err").contains("waiting for").then_some(()));
+    let started = Instant::now();
     signal(Signal::STOP);
     let code = waiter.wait().code();
     let elapsed = started.elapsed();
     signal(Signal::CONT);
     assert!(matches!(code, Some(69 | 75)), "{code:?}");
-    // Without the timeout, looking up the holder and leaving the queue would take 4 s more. The
-    // margin allows for a slow start on a busy machine.
-    assert!(elapsed < Duration::from_secs(4), "--wait 2s took {elapsed:?}");
+    // Without the timeout, looking up the holder and leaving the queue would take 4 s more.
+    assert!(elapsed < Duration::from_secs(5), "--wait 3s took {elapsed:?}");
     std::fs::write(dir.path("go"), "").unwrap();
     assert_eq!(holder.wait().code(), Some(0), "{}", dir.read("held.err"));
 }
@@ -188,7 +186,7 @@ fn run_reports_waiting_for_replica() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     let cli = Cli { dir: &dir, url: &server.url() };
-    let args = ["run", "a", "--replicas", "1", "--wait", "1s", "--", "true"];
+    let args = ["run", "a", "--replicas", "1", "--wait", "3s", "--", "true"];
     let stderr = String::from_utf8(cli.leasehold(&args).stderr).unwrap();
     assert!(stderr.contains("waiting for a: too few replicas have confirmed it"), "{stderr}");
     assert!(stderr.contains("cannot replicate the lock, still trying"), "{stderr}");

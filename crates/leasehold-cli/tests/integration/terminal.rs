@@ -136,7 +136,7 @@ fn bg_continues_stopped_job_without_terminal() {
 fn command_of_stopped_job_is_killed_before_lease_expires() {
     let dir = TestDir::new();
     let mut shell = Shell::start(&dir);
-    shell.enter("$L run a --ttl 1s -- bash -c 'exec 9>tree; flock 9; echo up; while :; do sleep 0.05; done'");
+    shell.enter("$L run a --ttl 4s --grace 100ms -- bash -c 'exec 9>tree; flock 9; echo up; while :; do sleep 0.05; done'");
     shell.expect("up");
     shell.press("\x1a");
     shell.expect("Stopped");
@@ -277,7 +277,7 @@ fn command_in_orphaned_group_is_not_left_stopped() {
 fn terminal_modes_are_restored_after_command_is_killed() {
     let dir = TestDir::new();
     let mut shell = Shell::start(&dir);
-    shell.enter("$L run a --ttl 1s --no-renew -- sh -c 'stty raw; trap \"\" TERM; echo up; while :; do sleep 0.05; done'");
+    shell.enter("$L run a --ttl 5s --no-renew -- sh -c 'stty raw; trap \"\" TERM; echo up; while :; do sleep 0.05; done'");
     shell.expect("--no-renew is set; ending the command");
     shell.enter("");
     shell.enter("stty -a | grep -o -- '-*icanon'");

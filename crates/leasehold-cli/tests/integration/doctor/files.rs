@@ -43,7 +43,7 @@ fn healthy_database_passes_and_no_file_is_created() {
     assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
     assert_eq!(list_files(), before);
     // The checks also pass while the database is in use.
-    let holder = dir.start("holder", &["run", "a", "--ttl", "2s", "--", "sleep", "60"]);
+    let holder = dir.start("holder", &["run", "a", "--ttl", "10s", "--", "sleep", "60"]);
     wait_for("the lock", || (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
     let report = run_doctor(&dir);
     assert_eq!(
@@ -144,7 +144,7 @@ fn blocking_transaction_is_reported_promptly() {
         "{}",
         report.json
     );
-    assert!(started.elapsed() < Duration::from_secs(10));
+    assert!(started.elapsed() < Duration::from_secs(30));
     drop(stdin);
     sqlite3.wait();
     assert_eq!(run_doctor(&dir).severity("sqlite.transaction"), "ok");

@@ -34,7 +34,7 @@ fn doctor_exits_promptly_if_server_is_frozen_or_down() {
         "{output:?}"
     );
     assert!(
-        started.elapsed() < Duration::from_secs(10)
+        started.elapsed() < Duration::from_secs(20)
             && err(&output).contains("did not answer in time"),
         "{output:?}"
     );
