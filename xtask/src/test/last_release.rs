@@ -7,10 +7,11 @@ use std::process::Command;
 use std::{fs, io};
 
 /// Each release's environment variable for the tests, commit and Cargo options. Add new ones here.
-const RELEASES: [(&str, &str, &[&str]); 3] = [
+const RELEASES: [(&str, &str, &[&str]); 4] = [
     ("LEASEHOLD_RELEASE_F572E2C", "f572e2c", &[]),
     ("LEASEHOLD_RELEASE_BEBB3F0", "bebb3f0", &["--all-features"]),
     ("LEASEHOLD_RELEASE_B25A8772", "b25a8772", &["--all-features"]),
+    ("LEASEHOLD_RELEASE_3C8D29FF", "3c8d29ff", &["--all-features"]),
 ];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.

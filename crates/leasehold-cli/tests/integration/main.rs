@@ -37,6 +37,7 @@ mod portable;
 mod read_only;
 #[cfg(feature = "_servers")]
 mod redlock;
+mod released_3c8d29ff;
 mod released_bebb3f0;
 mod released_f572e2c;
 #[cfg(feature = "_servers")]

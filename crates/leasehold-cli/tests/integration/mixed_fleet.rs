@@ -60,6 +60,18 @@ release!(b25a8772 in "LEASEHOLD_RELEASE_B25A8772":
     semaphore_keeps_limit_after_old_reader_or_mutex
 );
 
+release!(release_3c8d29ff in "LEASEHOLD_RELEASE_3C8D29FF":
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    versions_take_turns_on_mysql,
+    versions_take_turns_on_etcd,
+    #[cfg(feature = "objects")] versions_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
+    nested_run_joins_across_versions,
+    semaphore_keeps_limit_after_old_reader_or_mutex
+);
+
 fn versions_take_turns_on_redis(old: &str) {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);

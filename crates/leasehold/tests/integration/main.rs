@@ -69,6 +69,7 @@ mod redlock;
 mod redlock_quarantine;
 #[cfg(feature = "_servers")]
 mod redlock_speed;
+mod released_3c8d29ff;
 mod released_b25a8772;
 mod released_bebb3f0;
 mod released_f572e2c;
