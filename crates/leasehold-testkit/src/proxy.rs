@@ -158,6 +158,11 @@ impl Proxy {
         *self.shared.split_before.lock().unwrap() = Some(bytes.to_vec());
     }
 
+    /// True once a request has matched [`Proxy::hold_back_from`].
+    pub fn has_held_back(&self) -> bool {
+        self.shared.split_before.lock().unwrap().is_none()
+    }
+
     /// Sends the rest of a request that was held back.
     pub fn resume_request(&self) {
         self.shared.hold_rest.store(false, Ordering::SeqCst);

@@ -32,8 +32,8 @@ force-released. A release just before the lease expires may count too.";
 fn after_help() -> String {
     format!(
         "Nothing here changes a lock, and nothing is left in the store. A refresh costs the store as much as `leasehold list`, and \
-         refreshes take at most a tenth of its time: with very many locks they become rarer. If the store does not answer, the last \
-         rows stay, marked as old. The last line names the keys, and ? explains them. NO_COLOR is respected. It needs a terminal: \
+         refreshes take at most a tenth of its time: with very many locks they become rarer, down to one a minute. \
+         An outage shows within 10 s, and the last rows stay, marked as old. The last line names the keys, and ? explains them. NO_COLOR is respected. It needs a terminal: \
          programs use `leasehold list --json`.\n\n\
          Columns, as far as the width allows:\n{COLUMNS_HELP}"
     )

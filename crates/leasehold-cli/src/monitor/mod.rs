@@ -14,5 +14,5 @@ pub use claims::{ClaimRole, EndedClaim, TrackedClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
 pub use filter::{Filter, glob_match};
 pub use lock_tracker::LockTracker;
-pub use snapshot::{PollTime, Progress, Snapshot, poll_store};
+pub use snapshot::{PollTime, Progress, Snapshot, poll_store, wait_for_next_poll};
 pub use tracker::Tracker;

@@ -3,7 +3,7 @@
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, StoreSnapshot, Usage};
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The name that is inspected to measure the round trip. No data is written.
 const PROBE_NAME: &str = "leasehold:top";
@@ -13,6 +13,13 @@ const LIST_ROUND_TRIPS: u32 = 3;
 
 /// The delay after a poll, as a multiple of the time that the store spent on it.
 const DELAY_FACTOR: u32 = 9;
+
+/// Limits that delay, since a listing may also have been slow because this process was stopped.
+const MAX_POLL_DELAY: Duration = Duration::from_secs(60);
+
+/// The time between two probes while no poll is due. A probe and the poll that follows a failed one
+/// each time out after 2 s, so an outage is known after 6 s.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,9 +59,26 @@ impl Snapshot {
     /// Returns the delay that limits polls to a tenth of the store's time, excluding the network.
     pub fn min_poll_delay(&self) -> Duration {
         let round_trips = LIST_ROUND_TRIPS + if self.generation.is_some() { 2 } else { 0 };
-        (self.time.received - self.time.requested).saturating_sub(self.round_trip * round_trips)
-            * DELAY_FACTOR
+        let elapsed = self.time.received - self.time.requested;
+        let store_time = elapsed.saturating_sub(self.round_trip * round_trips);
+
+        (store_time * DELAY_FACTOR).min(MAX_POLL_DELAY)
     }
+}
+
+/// Waits until the next poll is due: after `delay`, or as soon as the store fails a small request.
+pub async fn wait_for_next_poll(client: Option<&Client>, delay: Duration) {
+    let Some(client) = client else { return sleep(delay).await };
+    let probe_until_failure = async {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if client.inspect(PROBE_NAME).await.is_err() {
+                return;
+            }
+        }
+    };
+
+    let _ = timeout(delay, probe_until_failure).await;
 }
 
 /// Takes a snapshot of all locks, with times from `clock`.
@@ -101,5 +125,6 @@ mod tests {
         assert_eq!(delay(203, 1), Duration::from_millis(1800));
         assert_eq!(delay(600, 200), Duration::ZERO);
         assert_eq!(delay(500, 200), Duration::ZERO);
+        assert_eq!(delay(3_600_000, 1), MAX_POLL_DELAY);
     }
 }

@@ -461,7 +461,9 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
     server.kill();
     let text = terminal.expect_text("store down since");
     assert_eq!(row_names(&text), ["order:1"], "the last snapshot stays visible: {text}");
-    let text = terminal.expect_text("store down since 2s");
+    let text = terminal.expect("the outage to last", |text| {
+        (2..60).any(|seconds| text.contains(&format!("store down since {seconds}s")))
+    });
     assert!(!text.contains("(resource"), "the error must not name a lock: {text}");
     server.restart();
     terminal.expect("the store back", |text| {
@@ -482,6 +484,26 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
     terminal.expect("the store back", |text| !text.contains("store down"));
     terminal.press("\x03");
     assert_eq!(terminal.wait().signal(), Some(libc::SIGINT), "so that a shell loop stops too");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn outage_and_its_end_are_shown_between_rare_refreshes() {
+    let dir = TestDir::new();
+    let mut server = Server::start(&dir, &[]);
+    let mut terminal =
+        Terminal::start(with_server(&server, dir.leasehold(&["top", "--every", "1h"])));
+    terminal.expect_text("waiting for the next refresh — data is");
+
+    server.freeze();
+    terminal.expect_text("store down since");
+    server.thaw();
+    terminal.expect("the store back", |text| !text.contains("store down"));
+    server.kill();
+    terminal.expect_text("store down since");
+
+    terminal.press("q");
+    assert_eq!(terminal.wait().code(), Some(0));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
 use super::records::Records;
-use crate::monitor::{PollTime, Snapshot, glob_match, poll_store};
+use crate::monitor::{PollTime, Snapshot, glob_match, poll_store, wait_for_next_poll};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Instant, ResourceName};
@@ -191,9 +191,10 @@ impl Watcher {
         self.updates.send_if_modified(|is_ending| !*is_ending);
     }
 
-    /// Sleeps for `delay`, or longer if no dashboard is open and nothing is urgent.
+    /// Waits for `delay` or an outage, or longer if no dashboard is open and nothing is urgent.
     async fn wait_for_poll(&self, delay: Duration) {
-        sleep(delay).await;
+        wait_for_next_poll(self.monitor.client().ok().as_ref(), delay).await;
+
         // One receiver belongs to `run`.
         if self.updates.receiver_count() <= 1 && !self.records().is_urgent() {
             let extra = (POLL_INTERVAL * IDLE_FACTOR).saturating_sub(delay);

@@ -1,7 +1,7 @@
 //! The thread that polls the store.
 
 use super::Event;
-use crate::monitor::{Snapshot, poll_store};
+use crate::monitor::{Snapshot, poll_store, wait_for_next_poll};
 use crate::os::new_runtime;
 use crate::output::fault::Fault;
 use crate::store::Store;
@@ -12,10 +12,12 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 /// After this many consecutive failed polls, the client is replaced.
 const MAX_FAILURES: u32 = 3;
+
+/// Limits the interval during an outage, so that its end shows promptly.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The store to poll, and how often.
 pub struct PollerConfig {
@@ -94,6 +96,10 @@ async fn poll_forever(
         let requested = config.start.elapsed();
         let result = poll_once(config, client).await;
         let delay = result.as_ref().map_or(Duration::ZERO, Snapshot::min_poll_delay);
+        let interval = match result {
+            Ok(_) => config.interval,
+            Err(_) => config.interval.min(MAX_RETRY_INTERVAL),
+        };
         failures = if result.is_ok() { 0 } else { failures + 1 };
         has_succeeded |= result.is_ok();
         let event = match result {
@@ -112,7 +118,12 @@ async fn poll_forever(
             failures = 0;
             disconnect(client).await;
         }
-        sleep(config.interval.saturating_sub(config.start.elapsed() - requested).max(delay)).await;
+
+        let delay = interval.saturating_sub(config.start.elapsed() - requested).max(delay);
+        tokio::select! {
+            () = wait_for_next_poll(client.as_ref(), delay) => {}
+            _ = mode.wait_for(|it| *it == PollerMode::Pause) => {}
+        }
     }
 }
 

@@ -126,6 +126,9 @@ fn summary_line(model: &Model) -> String {
     text + &format!(" · round trip {} · poll {elapsed}", format_latency(round_trip))
 }
 
+/// Older rows are shown with their age, even if the store is up.
+const MAX_LIVE_AGE: Duration = Duration::from_secs(5);
+
 /// Returns a status line if the rows are not up to date. It takes priority over the summary.
 fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
     let age = |at: Duration| context.now.saturating_sub(at);
@@ -146,6 +149,9 @@ fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKin
         (_, Some((read, total @ 1..))) => format!("listing the locks: {read} of {total}{note}"),
         (None, _) => "waiting for the store …".into(),
         (_, Some(_)) => format!("listing the locks …{note}"),
+        (Some(time), None) if age(time.received) > MAX_LIVE_AGE => {
+            format!("waiting for the next refresh{note}")
+        }
         _ => return None,
     };
     Some((text, TextKind::Warning))
@@ -445,6 +451,19 @@ mod tests {
         model.health.progress = Some((500, 9000));
         let lines = to_lines(&render(&mut model, (80, 24), &context()));
         assert_eq!(lines[2], "listing the locks: 500 of 9000");
+    }
+
+    #[test]
+    fn old_rows_are_shown_with_their_age() {
+        let mut model = Model::new(Duration::from_secs(3600));
+        model.update(snapshot(0, vec![lock("a", 0)]));
+        let mut status_at = |seconds| {
+            let context = ScreenContext { now: Duration::from_secs(seconds), ..context() };
+            to_lines(&render(&mut model, (80, 24), &context)).remove(2)
+        };
+
+        assert!(status_at(4).starts_with("sorted by"));
+        assert_eq!(status_at(40), "waiting for the next refresh — data is 40s old");
     }
 
     #[test]

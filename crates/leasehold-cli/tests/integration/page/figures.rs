@@ -19,7 +19,7 @@ fn overview(serve: &ServeProcess) -> Value {
     event(serve, "")
 }
 
-fn event(serve: &ServeProcess, query: &str) -> Value {
+pub(super) fn event(serve: &ServeProcess, query: &str) -> Value {
     let mut socket = TcpStream::connect(serve.address).unwrap();
     socket.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
     write!(socket, "GET /events{query} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();

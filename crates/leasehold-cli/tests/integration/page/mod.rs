@@ -5,6 +5,7 @@ mod incident;
 mod load;
 mod losses;
 mod proxy;
+mod slow_store;
 
 use crate::support::browser::Browser;
 use crate::support::metrics::ServeProcess;

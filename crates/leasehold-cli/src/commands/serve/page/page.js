@@ -27,6 +27,9 @@ const SEVERITIES = /** @type {const} */ ([
   ["note", "Note", "gray"],
 ]);
 
+/** Older data is shown with its age, even if the store is up. In milliseconds. */
+const MAX_LIVE_AGE = 5000;
+
 const all = find("all", HTMLElement);
 const one = find("one", HTMLElement);
 const alarm = find("alarm", HTMLElement);
@@ -125,9 +128,12 @@ function refresh() {
   const fault = isOffline ? "Disconnected" : text && "Store down";
   const status = find("state", HTMLElement);
   const listing = store?.progress?.[1] ? ` · listing the locks: ${store.progress.map(count).join(" of ")}` : " · reading the store…";
-  const live = `Live${!store?.seen || store.progress ? listing : interval ? ` · polling every ${(interval / 1000).toFixed(1)} s` : ""}`;
+  const age = store?.seen ? now - store.seen : 0;
+  const isOld = age > MAX_LIVE_AGE;
+  const freshness = isOld ? `Data is ${span(age)} old` : "Live";
+  const live = `${freshness}${!store?.seen || store.progress ? listing : interval ? ` · polling every ${(interval / 1000).toFixed(1)} s` : ""}`;
   update(status, [new Text(login.hidden ? fault || (store ? live : "Connecting…") : "Signed out")]);
-  status.classList.toggle("live", !fault && store !== undefined);
+  status.classList.toggle("live", !fault && !isOld && store !== undefined);
   showTitle(fault);
   if (!view || !store || document.hidden) return;
   /** @type {[number, number][]} */
