@@ -5,7 +5,7 @@ use super::record::Push;
 use crate::engine::{Event, EventSender};
 use crate::error::Error;
 use crate::runtime::Runtime;
-use crate::runtime::system::datagrams::{SocketDir, SocketName};
+use crate::runtime::system::datagrams::{DatagramReceiver, SocketDir, SocketName};
 use futures_util::future::select;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ReqNo, Token};
 use std::fs;
@@ -45,16 +45,15 @@ impl WakeDir {
         self.sockets.send(&file_name(push.claim().client()), encode(push).as_bytes());
     }
 
-    /// Opens a client's socket. Its messages go to `events`.
+    /// Opens a client's socket, if its path allows one. Its messages go to `events`.
     pub(super) fn listen(
         &self,
         client: u64,
         runtime: &Runtime,
         events: EventSender,
-    ) -> Result<WakeSocket, Error> {
-        let path = self.path.join(file_name(client));
-        let (name, datagrams) =
-            self.sockets.bind(&file_name(client)).map_err(|error| io_error(error, &path))?;
+    ) -> Result<Option<WakeSocket>, Error> {
+        let Some((name, datagrams)) = self.bind(&file_name(client))? else { return Ok(None) };
+
         let (stop, stopped) = oneshot::channel();
         let forward = move |message: &[u8]| {
             if let Some(event) = decode(message) {
@@ -64,7 +63,18 @@ impl WakeDir {
         runtime.spawn(async move {
             select(pin!(datagrams.receive(forward)), stopped).await;
         });
-        Ok(WakeSocket { path, _name: name, _stop: stop })
+        let path = self.path.join(file_name(client));
+        Ok(Some(WakeSocket { path, _name: name, _stop: stop }))
+    }
+
+    /// Returns `None` if the path is too long for a socket address, as is common on macOS. The
+    /// client then learns of a grant at its next heartbeat.
+    fn bind(&self, name: &str) -> Result<Option<(SocketName, DatagramReceiver)>, Error> {
+        match self.sockets.bind(name) {
+            Ok(socket) => Ok(Some(socket)),
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => Ok(None),
+            Err(error) => Err(io_error(error, &self.path.join(name))),
+        }
     }
 }
 
@@ -129,6 +139,17 @@ fn parse_file_name(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(unix)]
+    fn path_too_long_for_socket_is_no_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = WakeDir::open(folder.path()).unwrap();
+
+        assert!(dir.bind(&"a".repeat(120)).unwrap().is_none());
+        assert!(dir.bind("a").unwrap().is_some());
+        assert!(dir.bind("missing/a").is_err());
+    }
 
     #[test]
     fn message_round_trips() {

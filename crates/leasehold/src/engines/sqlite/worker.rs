@@ -87,7 +87,7 @@ struct Notifier {
     /// This client's open claims.
     claims: BTreeSet<ClaimId>,
     /// `None` while it is being replaced, or if that failed. Then waiters poll once per heartbeat.
-    sockets: Option<(WakeDir, WakeSocket)>,
+    sockets: Option<(WakeDir, Option<WakeSocket>)>,
     next_check: Instant,
 }
 
@@ -218,7 +218,10 @@ impl Notifier {
             return false;
         }
         self.next_check = now + SOCKET_CHECK_INTERVAL;
-        self.sockets.as_ref().is_none_or(|(_, socket)| !socket.exists())
+        match &self.sockets {
+            Some((_, socket)) => socket.as_ref().is_some_and(|socket| !socket.exists()),
+            None => true,
+        }
     }
 
     fn send_reply(&mut self, store: &mut Store, request: Request, reply: Reply) {

@@ -14,7 +14,7 @@ const MAX_MESSAGE_BYTES: usize = 256;
 
 /// A directory of named sockets.
 // A socket address is limited to 107 bytes. On Linux the directory is addressed by its descriptor,
-// which works for any path length. Elsewhere a path that is too long is an error.
+// which works for any path length. Elsewhere a path that is too long is `InvalidInput`.
 #[derive(Debug)]
 pub(crate) struct SocketDir {
     path: PathBuf,
