@@ -145,6 +145,23 @@ fn restore_on_panic() {
 #[cfg(unix)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn row_that_had_wide_character_is_fully_redrawn() {
+        let mut shown = Buffer::with_lines(["鎖abc", "鎖abc", "abcde"]);
+        let next = Buffer::with_lines(["xyabc", "鎖abc", "abxde"]);
+        invalidate_wide_rows(&mut shown, &next);
+        let drawn: Vec<(u16, u16)> =
+            shown.diff(&next).into_iter().map(|(x, y, _)| (x, y)).collect();
+        assert_eq!(drawn, [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (2, 2)]);
+    }
+}
+
+/// These tests need `setsid`, a program of util-linux.
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod terminal_tests {
+    use super::*;
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
     use rustix::termios::{LocalModes, tcgetattr};
     use std::fs::{File, OpenOptions};
@@ -154,7 +171,8 @@ mod tests {
 
     /// Set in the child process that runs on the terminal. It names the thread that panics.
     const PANIC_ENV: &str = "LEASEHOLD_TEST_PANIC";
-    const TEST: &str = "commands::top::screen::tests::any_panic_restores_terminal_before_printing";
+    const TEST: &str =
+        "commands::top::screen::terminal_tests::any_panic_restores_terminal_before_printing";
 
     fn panic_on_screen(thread: &str) {
         let mut screen = Screen::enter().unwrap();
@@ -178,16 +196,6 @@ mod tests {
             text.extend_from_slice(&chunk[..count]);
         }
         String::from_utf8_lossy(&text).into_owned()
-    }
-
-    #[test]
-    fn row_that_had_wide_character_is_fully_redrawn() {
-        let mut shown = Buffer::with_lines(["鎖abc", "鎖abc", "abcde"]);
-        let next = Buffer::with_lines(["xyabc", "鎖abc", "abxde"]);
-        invalidate_wide_rows(&mut shown, &next);
-        let drawn: Vec<(u16, u16)> =
-            shown.diff(&next).into_iter().map(|(x, y, _)| (x, y)).collect();
-        assert_eq!(drawn, [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (2, 2)]);
     }
 
     #[test]

@@ -229,6 +229,7 @@ fn parse_pid(text: &str) -> Option<Pid> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use std::process::{Child, Command};

@@ -17,10 +17,11 @@ use crate::keeper::abandoned_holds;
 use crate::keeper::kill_rules::{TreeAction, TreeRules};
 use crate::keeper::messages::{CommandOutcome, KeeperEvent, KeeperRequest, KeeperSetup};
 use crate::os::child_process::{self, ProcessLink};
-use crate::os::command::build_command;
+use crate::os::command::{build_command, is_store_app};
 use crate::os::job::JobObject;
 use crate::os::json_lines::encode;
 use crate::os::{self, now, signals};
+use crate::output::stderr::print_message;
 use leasehold::Instant;
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
@@ -129,7 +130,17 @@ impl Keeper {
             self.mark_exited();
             return Ok(());
         }
-        match self.job.spawn(&mut build_command(argv)) {
+
+        let mut command = build_command(argv);
+        if is_store_app(&command) {
+            print_message(format_args!(
+                "warning: {} is a Microsoft Store app, so the processes that it starts may outlive \
+                 the lock; use a version from a regular installer",
+                command.get_program().display()
+            ));
+        }
+
+        match self.job.spawn(&mut command) {
             Ok(child) => {
                 let limit =
                     self.setup.max_runtime.map_or(Instant::FAR, |duration| now() + duration);

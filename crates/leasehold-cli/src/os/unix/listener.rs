@@ -76,8 +76,15 @@ impl AgentListener {
     /// # Errors
     /// Errors of the operating system.
     pub async fn accept(&mut self) -> io::Result<AcceptedConnection> {
-        let (stream, _) = self.listener.accept().await?;
-        let (peer, user) = (stream.peer_cred()?, rustix::process::geteuid().as_raw());
+        let (stream, peer) = loop {
+            let (stream, _) = self.listener.accept().await?;
+            // On macOS this fails if the client has already closed its connection.
+            if let Ok(peer) = stream.peer_cred() {
+                break (stream, peer);
+            }
+        };
+
+        let user = rustix::process::geteuid().as_raw();
         let (input, output) = stream.into_split();
         let process = ClientProcess { pid: peer.pid(), is_client: true };
         let foreign_to_uid = (peer.uid() != user && peer.uid() != 0).then_some(user);

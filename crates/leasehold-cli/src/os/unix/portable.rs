@@ -70,17 +70,18 @@ mod tests {
 
     #[test]
     fn handler_records_pending_and_later_signals() {
-        let signals = SigSet::from(Signal::SIGWINCH);
+        // macOS discards a blocked signal that is ignored by default, such as SIGWINCH.
+        let signals = SigSet::from(Signal::SIGUSR2);
         signals.thread_block().unwrap();
-        raise(Signal::SIGWINCH).unwrap();
+        raise(Signal::SIGUSR2).unwrap();
 
         let mut file = signal_file(&signals).unwrap();
-        raise(Signal::SIGWINCH).unwrap();
+        raise(Signal::SIGUSR2).unwrap();
 
         let mut record = [0; SIGNAL_INFO_LEN];
         for _ in 0..2 {
             file.read_exact(&mut record).unwrap();
-            assert_eq!(record[..4], libc::SIGWINCH.to_ne_bytes());
+            assert_eq!(record[..4], libc::SIGUSR2.to_ne_bytes());
         }
         assert_eq!(file.read(&mut record).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }

@@ -28,6 +28,12 @@ pub fn build_command(argv: &[OsString]) -> Command {
     command
 }
 
+/// Returns true if the command is a Microsoft Store app, whose children do not join its job.
+pub fn is_store_app(command: &Command) -> bool {
+    let mut folders = Path::new(command.get_program()).parent().into_iter().flatten();
+    folders.any(|folder| folder.eq_ignore_ascii_case("WindowsApps"))
+}
+
 /// Returns true for `cmd /c LINE`, where the line has quotes.
 fn is_quoted_line(argv: &[OsString]) -> bool {
     let [program, .., option, line] = argv else { return false };
@@ -62,6 +68,16 @@ fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Opt
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn only_program_under_windows_apps_is_store_app() {
+        let is_app = |program| is_store_app(&Command::new(program));
+
+        assert!(is_app(r"C:\Users\a\AppData\Local\Microsoft\WindowsApps\python.exe"));
+        assert!(is_app(r"c:\program files\windowsapps\Python_3.12\python.exe"));
+        assert!(!is_app(r"C:\Python312\python.exe"));
+        assert!(!is_app(r"C:\MyWindowsApps\WindowsApps"));
+    }
 
     #[test]
     fn search_order_is_directories_then_extensions() {

@@ -32,7 +32,8 @@ unsafe extern "system" {
     fn NtResumeProcess(process: HANDLE) -> NTSTATUS;
 }
 
-/// A job object. No process can leave it, and each new one joins the jobs of its parent.
+/// A job object. No process can leave it, and each new one joins the jobs of its parent, except
+/// for the children of a Microsoft Store app.
 #[derive(Debug)]
 pub struct JobObject(OwnedHandle);
 
