@@ -13,7 +13,7 @@ env:
   CARGO_TERM_COLOR: always
 
 jobs:
-  test:
+  version:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v7
@@ -32,71 +32,10 @@ jobs:
           grep -F "/clients/go $GITHUB_REF_NAME" clients/go/otelleasehold/go.mod
           grep -Fx "  \"version\": \"${GITHUB_REF_NAME#v}\"," clients/node/package.json
           grep -F "github.com/$GITHUB_REPOSITORY.git" clients/node/package.json
-      - uses: actions/setup-node@v7
-        with:
-          node-version: 20
-          package-manager-cache: false
-      - name: Install Java. The last version is the default, and the other has virtual threads
-        uses: actions/setup-java@v6
-        with:
-          distribution: temurin
-          java-version: |
-            25
-            17
-      - uses: actions/setup-go@v7
-        with:
-          go-version-file: clients/go/dev/go.mod
-          cache: false
-      - name: Allow user namespaces, in which some tests hide a part of the system
-        run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      - name: Install micromamba, which brings actionlint and the servers for object storage and Kubernetes
-        uses: mamba-org/setup-micromamba@v3
-      - name: Run all checks as root, since some tests act as other users
-        run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
-  # These runners have no Redis, so the store is SQLite.
-  native:
-    strategy:
-      fail-fast: false
-      matrix:
-        system: [windows-2025, macos-15]
-    runs-on: ${{ matrix.system }}
-    defaults:
-      run:
-        shell: bash
-    env:
-      LEASEHOLD_PROGRAM: ${{ github.workspace }}/target/debug/leasehold${{ startsWith(matrix.system, 'windows') && '.exe' || '' }}
-    steps:
-      - run: git config --global core.autocrlf false
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v7
-        with:
-          python-version: "3.12"
-      - name: Run the unit tests
-        run: cargo test --locked -p leasehold-core -p leasehold -p leasehold-cli --lib --bins --test windows
-      - run: cargo build --locked --package leasehold-cli
-      - name: Test `run` for its exit code, mutual exclusion, and the end of its command
-        run: |
-          exits() { local code=0; "$LEASEHOLD_PROGRAM" "${@:2}" || code=$?; test "$code" = "$1"; }
-          exits 3 run a -- python -c 'raise SystemExit(3)'
-          exits 0 acquire b --ttl 5m
-          exits 75 run b --wait 0s -- python -c pass
-          exits 70 run c --ttl 3s --no-renew -- python -c 'import time; time.sleep(6); open("late", "w")'
-          sleep 6
-          test ! -e late
-      - name: Run the client conformance suite
-        env:
-          PYTHONPATH: clients/python/src
-        run: python clients/check.py --driver --store sqlite -- python clients/python/tests/driver.py
-      - name: Run the end-to-end tests for Windows
-        if: runner.os == 'Windows'
-        env:
-          LEASEHOLD_WINDOWS_PROGRAM: ${{ env.LEASEHOLD_PROGRAM }}
-        working-directory: clients/windows
-        run: python -m pip install pytest hatchling && python -m pytest
+  test:
+    needs: version
+    uses: ./.github/workflows/test.yml
 
   # Also builds the files for Windows.
   linux:
@@ -214,7 +153,7 @@ jobs:
 
   # Each of these can be run again by itself, if its service was down.
   crates:
-    needs: [test, native, linux, macos]
+    needs: [test, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -237,7 +176,7 @@ jobs:
           CARGO_REGISTRY_TOKEN: ${{ steps.crates-io.outputs.token }}
 
   wheels:
-    needs: [test, native, linux, macos]
+    needs: [test, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -255,7 +194,7 @@ jobs:
           skip-existing: true
 
   jars:
-    needs: [test, native, linux, macos]
+    needs: [test, linux, macos]
     runs-on: ubuntu-24.04
     environment: release
     steps:
@@ -294,7 +233,7 @@ jobs:
           MAVEN_GPG_PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
 
   npm:
-    needs: [test, native, tarballs]
+    needs: [test, tarballs]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -320,7 +259,7 @@ jobs:
           done
 
   files:
-    needs: [test, native, linux, macos, tarballs]
+    needs: [test, linux, macos, tarballs]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
@@ -355,7 +294,7 @@ jobs:
 
   # This module has a repository of its own, so that no binary enters this one. It requires the client's tag.
   go-binary:
-    needs: [test, native, linux, macos, go]
+    needs: [test, linux, macos, go]
     if: ${{ !failure() && !cancelled() }} # `go` is skipped in a run that publishes nothing
     runs-on: ubuntu-24.04
     environment: release
