@@ -44,7 +44,7 @@ def main() -> int:
         return 1
 
     shutil.rmtree(BUILD, ignore_errors=True)
-    tooling = shutil.ignore_patterns("build.py", "mkdocs.yml", "requirements.txt", "__pycache__")
+    tooling = shutil.ignore_patterns("build.py", "mkdocs.yml", "requirements.*", "__pycache__")
     shutil.copytree(DOCS, BUILD / "docs", ignore=tooling)
     for page in pages:
         (BUILD / page.relative_to(ROOT)).write_text(convert(page))
@@ -135,7 +135,8 @@ def generator() -> Path:
     wanted, installed = DOCS / "requirements.txt", TOOLS / "installed.txt"
     if not installed.exists() or installed.read_text() != wanted.read_text():
         subprocess.run([sys.executable, "-m", "venv", "--clear", TOOLS], check=True)
-        subprocess.run([TOOLS / "bin/pip", "install", "--quiet", "-r", wanted], check=True)
+        install = [TOOLS / "bin/pip", "install", "--quiet", "--require-hashes", "-r", wanted]
+        subprocess.run(install, check=True)
         shutil.copy(wanted, installed)
     return TOOLS / "bin/zensical"
 

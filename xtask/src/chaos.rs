@@ -1,7 +1,8 @@
 //! `cargo xtask chaos`: builds the CLI, and runs the network test in `chaos/`.
 
 use crate::processes::must_run;
-use crate::test::packages::{self, NETWORK_TOOLS, TEST_TOOLS};
+use crate::test::needs::DEBIAN_STORES;
+use crate::tools::{Tool, Toolbox};
 use crate::{cargo, tree};
 use std::ffi::OsString;
 use std::io;
@@ -24,8 +25,12 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
     let mut test = Command::new("python3");
     // Without root, the test only prints why it is skipped.
     if rustix::process::geteuid().is_root() && std::env::var_os("LEASEHOLD_PROGRAM").is_none() {
-        packages::install_missing(&TEST_TOOLS)?;
-        packages::install_missing(&NETWORK_TOOLS)?;
+        let wanted = DEBIAN_STORES.into_iter().chain([Tool::NetworkTools, Tool::Python]);
+        let remedy = Toolbox::provide(root, &wanted.collect()).remedy("cargo xtask chaos");
+        if !remedy.is_empty() {
+            return Err(io::Error::other(format!("tools are missing. {}", remedy.join(" "))));
+        }
+
         let mut build = Command::new(cargo());
         build.args(["build", "--package", "leasehold-cli", "--all-features"]);
         must_run(build.current_dir(root))?;

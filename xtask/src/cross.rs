@@ -16,16 +16,17 @@ pub const CLI_ARGS: [&str; 3] = ["--package", "leasehold-cli", "--all-features"]
 pub const TEST_CRATES: [&str; 4] =
     ["-pleasehold-core", "-pleasehold", "-pleasehold-cli", "--all-features"];
 
-const ZIG_PACKAGES: &str = "cargo-zigbuild==0.24.1\nziglang==0.17.1\n";
+const ZIG_PACKAGES: &str = include_str!("../requirements.txt");
 
 const STD_SRC: &str = "lib/rustlib/src/rust/library";
 
-/// Type-checks the CLI for macOS.
+/// Type-checks the library, the CLI, xtask and their tests for macOS.
 ///
 /// # Errors
 /// Fails if the tools cannot be installed or started.
 pub fn check_for_macos(root: &Path) -> io::Result<bool> {
-    Ok(cargo(root, "check", "aarch64-apple-darwin")?.args(CLI_ARGS).status()?.success())
+    let mut check = cargo(root, "check", "aarch64-apple-darwin")?;
+    Ok(check.args(TEST_CRATES).args(["-pxtask", "--all-targets"]).status()?.success())
 }
 
 /// Runs Clippy for Windows on the library, the CLI and their tests.

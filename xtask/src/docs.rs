@@ -10,7 +10,10 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+
+/// The timeout for the commands of a block that compiles.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Marks the next block as one whose commands are not run.
 const NO_RUN: &str = "<!-- no-run -->";
@@ -35,8 +38,10 @@ pub struct Check {
 pub fn run(root: &Path) -> io::Result<bool> {
     let tmp_dir = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
     processes::must_run(Command::new(processes::cargo()).arg("build").current_dir(root))?;
-    let mut checks = check_all(root, tmp_dir.path())?;
-    checks.extend(check_builds(root, tmp_dir.path())?);
+    let mut checks = Vec::new();
+    for blocks in [Blocks::WithoutCargo, Blocks::WithCargo] {
+        checks.extend(check(root, tmp_dir.path(), blocks, true)?.checks);
+    }
     let failed: Vec<&Check> = checks.iter().filter(|check| check.failure.is_some()).collect();
     for check in &failed {
         println!("{}: {}", check.name, check.failure.as_deref().unwrap_or_default());
@@ -45,37 +50,49 @@ pub fn run(root: &Path) -> io::Result<bool> {
     Ok(failed.is_empty())
 }
 
-/// Checks links and test names, and runs the blocks that do not use Cargo.
+/// The blocks of commands to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocks {
+    /// The quick ones. Links and the names of tests are checked with them.
+    WithoutCargo,
+    WithCargo,
+}
+
+/// What [`check`] has found.
+#[derive(Debug, Default)]
+pub struct Results {
+    pub checks: Vec<Check>,
+    /// The number of commands that could not run without Redis.
+    pub skipped: u64,
+}
+
+/// Runs the `selected` blocks of all documents.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn check_all(root: &Path, tmp_dir: &Path) -> io::Result<Vec<Check>> {
-    let files = tree::text_files(root)?;
-    let commands = run_blocks(root, tmp_dir, &files, |block| !block.uses_cargo())?;
-    Ok([check_references(root, &files), commands].concat())
-}
-
-/// Runs the blocks that use Cargo.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn check_builds(root: &Path, tmp_dir: &Path) -> io::Result<Vec<Check>> {
-    run_blocks(root, tmp_dir, &tree::text_files(root)?, Block::uses_cargo)
-}
-
-fn run_blocks(
+pub fn check(
     root: &Path,
     tmp_dir: &Path,
-    files: &[TextFile],
-    filter: fn(&Block) -> bool,
-) -> io::Result<Vec<Check>> {
-    let mut checks = Vec::new();
+    selected: Blocks,
+    has_redis: bool,
+) -> io::Result<Results> {
+    let files = tree::text_files(root)?;
+    let with_cargo = selected == Blocks::WithCargo;
+    let mut results = Results::default();
+    if !with_cargo {
+        results.checks = check_references(root, &files);
+    }
+
     for file in files.iter().filter(|file| file.ends_with(".md")) {
-        for block in blocks(&file.text).into_iter().filter(filter) {
-            checks.extend(run_block(root, tmp_dir, &file.path, &block)?);
+        for block in blocks(&file.text).iter().filter(|block| block.uses_cargo() == with_cargo) {
+            if block.redis_count > 0 && !has_redis {
+                results.skipped += block.commands.len() as u64;
+                continue;
+            }
+            results.checks.extend(run_block(root, tmp_dir, &file.path, block)?);
         }
     }
-    Ok(checks)
+    Ok(results)
 }
 
 fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
@@ -274,7 +291,8 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
                 }
             }
         }
-        let (outcome, leaked) = processes::run(&mut command, COMMAND_TIMEOUT, tmp_dir)?;
+        let timeout = if block.uses_cargo() { BUILD_TIMEOUT } else { COMMAND_TIMEOUT };
+        let (outcome, leaked) = processes::run(&mut command, timeout, tmp_dir)?;
         let missing_line = output
             .iter()
             .find(|expected| !outcome.stdout.iter().any(|line| line_matches(line, expected)));

@@ -11,6 +11,7 @@ mod python;
 mod sim;
 mod test;
 mod tidy;
+mod tools;
 mod tree;
 
 use clap::{Parser, Subcommand};
@@ -27,7 +28,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Installs missing packages, builds, runs every test and prints the results.
+    /// Installs missing tools if it may, builds, runs every test that it can, and prints the results.
     Test(test::TestOptions),
     /// Measures the library against others, on a server of its own.
     Bench(bench::BenchOptions),

@@ -4,7 +4,8 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io;
+use std::io::{self, BufRead, BufReader};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
@@ -23,7 +24,7 @@ thread_local! {
 /// The result of a command.
 #[derive(Debug)]
 pub struct Outcome {
-    /// `None` if the command timed out.
+    /// `None` if the command timed out or was stopped.
     pub status: Option<ExitStatus>,
     /// The lines of its standard output.
     pub stdout: Vec<String>,
@@ -63,13 +64,32 @@ pub fn run(
     timeout: Duration,
     temp_dir: &Path,
 ) -> io::Result<(Outcome, Vec<LeakedProcess>)> {
+    run_watched(command, timeout, temp_dir, |_| ControlFlow::Continue(()))
+}
+
+/// Like [`run`], but regularly passes the new lines of standard output to `watch`, which may stop
+/// the command.
+///
+/// # Errors
+/// Fails if the command cannot be started.
+pub fn run_watched(
+    command: &mut Command,
+    timeout: Duration,
+    temp_dir: &Path,
+    mut watch: impl FnMut(&[String]) -> ControlFlow<()>,
+) -> io::Result<(Outcome, Vec<LeakedProcess>)> {
     clear_package_env(command);
     // Use files, because a leaked process would keep a pipe open forever.
     let (out, err) = (NamedTempFile::new()?, NamedTempFile::new()?);
     let append = |file: &NamedTempFile| fs::File::options().append(true).open(file);
     let mut child =
         command.stdin(Stdio::null()).stdout(append(&out)?).stderr(append(&err)?).spawn()?;
-    let status = wait(&mut child, timeout)?;
+
+    let started = Instant::now();
+    let mut follower = LineFollower { reader: BufReader::new(out.reopen()?), line: Vec::new() };
+    let must_stop = || watch(&follower.new_lines()).is_break() || started.elapsed() > timeout;
+    let status = wait(&mut child, must_stop)?;
+
     let leaked = kill_leaked(temp_dir);
     Ok((
         Outcome { status, stdout: read_lines(out.path())?, stderr: read_lines(err.path())? },
@@ -93,8 +113,25 @@ fn read_lines(file: &Path) -> io::Result<Vec<String>> {
     Ok(String::from_utf8_lossy(&fs::read(file)?).split_terminator('\n').map(String::from).collect())
 }
 
-fn wait(child: &mut Child, timeout: Duration) -> io::Result<Option<ExitStatus>> {
-    let started = Instant::now();
+/// Reads a file that is still being written.
+struct LineFollower {
+    reader: BufReader<fs::File>,
+    /// The start of a line that is not complete yet.
+    line: Vec<u8>,
+}
+
+impl LineFollower {
+    fn new_lines(&mut self) -> Vec<String> {
+        let mut lines = Vec::new();
+        while self.reader.read_until(b'\n', &mut self.line).is_ok() && self.line.ends_with(b"\n") {
+            lines.push(String::from_utf8_lossy(&self.line).trim_end().to_owned());
+            self.line.clear();
+        }
+        lines
+    }
+}
+
+fn wait(child: &mut Child, mut must_stop: impl FnMut() -> bool) -> io::Result<Option<ExitStatus>> {
     loop {
         // Do not reap the process yet, so that its CPU times can still be read.
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
@@ -103,7 +140,7 @@ fn wait(child: &mut Child, timeout: Duration) -> io::Result<Option<ExitStatus>> 
             CPU_TIME.set(cpu_time() + parse_cpu_time(&stat.unwrap_or_default()));
             return child.wait().map(Some);
         }
-        if started.elapsed() > timeout {
+        if must_stop() {
             child.kill()?;
             child.wait()?;
             return Ok(None);
@@ -287,6 +324,23 @@ mod tests {
             run(&mut Command::new("true"), Duration::from_secs(60), dir.path()).unwrap();
         assert!(outcome.success());
         assert_eq!(leaked, Vec::new());
+    }
+
+    #[test]
+    fn watcher_sees_whole_lines_and_stops_command() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", "printf 'one\\ntw'; sleep 0.2; echo o; exec sleep 600"]);
+        let mut seen = Vec::new();
+        let watch = |lines: &[String]| {
+            seen.extend_from_slice(lines);
+            if seen.len() < 2 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+
+        let (outcome, _) = run_watched(&mut command, Duration::MAX, dir.path(), watch).unwrap();
+
+        assert!(outcome.status.is_none());
+        assert_eq!(seen, ["one", "two"]);
     }
 
     #[test]

@@ -9,6 +9,12 @@ use std::{env, fs, io};
 /// The Python package's directory.
 pub const PACKAGE_DIR: &str = "clients/python";
 
+/// The virtual environment of the tests, in Cargo's target directory.
+const DEV_TOOLS_DIR: &str = "python";
+
+/// The file in a virtual environment that has the requirements of its last complete installation.
+const STAMP_FILE: &str = "installed.txt";
+
 /// The wheel's binary must run on glibc 2.17.
 const MIN_GLIBC_MINOR: u32 = 17;
 
@@ -17,28 +23,43 @@ const MIN_GLIBC_MINOR: u32 = 17;
 /// # Errors
 /// Fails unless `python3` is 3.11 or newer and has `venv`.
 pub fn dev_tools(root: &Path) -> io::Result<PathBuf> {
-    let packages = fs::read_to_string(root.join(PACKAGE_DIR).join("requirements.txt"))?;
-    install(root, "python", &packages)
+    install(root, DEV_TOOLS_DIR, &dev_requirements(root)?)
+}
+
+/// Returns true if [`dev_tools`] has nothing to install.
+pub fn has_dev_tools(root: &Path) -> bool {
+    let folder = tree::target(root).join(DEV_TOOLS_DIR);
+    dev_requirements(root).is_ok_and(|packages| is_installed(&folder, &packages))
+}
+
+fn dev_requirements(root: &Path) -> io::Result<String> {
+    fs::read_to_string(root.join(PACKAGE_DIR).join("requirements.txt"))
 }
 
 /// Creates a virtual environment in `target/` unless it is up to date. Returns its `bin` directory.
+/// `packages` is a requirements file with hashes.
 ///
 /// # Errors
 /// Fails if `python3` or pip fails.
 pub fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
     let folder = tree::target(root).join(name);
     let bin_dir = folder.join("bin");
-    let stamp = folder.join("installed.txt");
-    if fs::read_to_string(&stamp).is_ok_and(|text| text == packages) {
+    if is_installed(&folder, packages) {
         return Ok(bin_dir);
     }
     println!("installing the packages of {}", folder.display());
     must_run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder))?;
     let pending = folder.join("wanted.txt");
     fs::write(&pending, packages)?;
-    must_run(Command::new(bin_dir.join("pip")).args(["install", "--quiet", "-r"]).arg(&pending))?;
-    fs::rename(pending, stamp)?;
+    let mut pip = Command::new(bin_dir.join("pip"));
+    pip.args(["install", "--quiet", "--disable-pip-version-check", "--require-hashes"]);
+    must_run(pip.arg("--requirement").arg(&pending))?;
+    fs::rename(pending, folder.join(STAMP_FILE))?;
     Ok(bin_dir)
+}
+
+fn is_installed(folder: &Path, packages: &str) -> bool {
+    fs::read_to_string(folder.join(STAMP_FILE)).is_ok_and(|text| text == packages)
 }
 
 /// Checks the style and types of all Python files. Returns true if there are no findings.

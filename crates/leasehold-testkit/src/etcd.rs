@@ -1,6 +1,7 @@
 //! A private etcd server, or several that form a cluster.
 
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
+use crate::tool::Tool;
 use rustix::process::Signal;
 use std::process::Command;
 
@@ -25,6 +26,7 @@ impl EtcdServer {
 
     /// Starts several servers that elect a leader.
     pub fn cluster(members: usize, options: &[&str]) -> Vec<EtcdServer> {
+        Tool::Etcd.require();
         let ports: Vec<u16> = (0..members * 2).map(|_| free_port()).collect();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let initial_cluster: Vec<String> =

@@ -2,6 +2,7 @@
 
 use crate::etcd::EtcdServer;
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
+use crate::tool::Tool;
 use rustix::process::Signal;
 use std::process::Command;
 use std::sync::OnceLock;
@@ -65,6 +66,7 @@ impl KubeServer {
 
     /// Starts a server with extra command-line options.
     pub fn start_with(extra_options: Vec<String>) -> KubeServer {
+        Tool::Kubernetes.require();
         let port = free_port();
         let (etcd, folder) = (EtcdServer::start(), TempFolder::new());
         std::fs::write(folder.join("tokens"), USERS).unwrap();

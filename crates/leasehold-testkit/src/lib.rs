@@ -22,5 +22,6 @@ pub mod rounds;
 #[cfg(feature = "redis-client")]
 pub mod sentinel;
 pub mod skip;
+pub mod tool;
 pub mod web;
 pub mod zookeeper;

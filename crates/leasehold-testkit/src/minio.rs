@@ -1,6 +1,7 @@
 //! A private MinIO server, which implements the S3 API.
 
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
+use crate::tool::Tool;
 use rustix::process::Signal;
 use std::process::{Command, Output};
 
@@ -14,6 +15,7 @@ pub struct MinioServer {
 impl MinioServer {
     /// Starts a server and waits until it is ready.
     pub fn start() -> MinioServer {
+        Tool::Minio.require();
         let port = free_port();
         let folder = TempFolder::new();
         // Each directory is a bucket.

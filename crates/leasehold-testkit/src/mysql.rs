@@ -1,6 +1,7 @@
 //! A private MariaDB server, or the MySQL server that `LEASEHOLD_MYSQL_SERVER` names.
 
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
+use crate::tool::Tool;
 use rustix::process::Signal;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -51,6 +52,7 @@ impl MysqlServer {
 
     /// Starts a server with extra options, such as `["--max-connections=3"]`.
     pub fn start_with(options: &[&str]) -> MysqlServer {
+        Tool::Mariadb.require();
         let folder = EMPTY_DATABASE.copy();
         let data = format!("--datadir={}", folder.join("data").display());
         let user = user_option();

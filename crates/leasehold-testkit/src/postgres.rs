@@ -1,6 +1,7 @@
 //! A private PostgreSQL server.
 
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
+use crate::tool::Tool;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,6 +36,7 @@ impl PostgresServer {
 
     /// Starts a server with extra settings, such as `["max_connections=3"]`.
     pub fn start_with(settings: &[&str]) -> PostgresServer {
+        Tool::Postgres.require();
         let folder = EMPTY_CLUSTER.copy();
         let port = free_port();
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
@@ -149,6 +151,7 @@ pub struct Pooler {
 impl Pooler {
     /// Starts PgBouncer in front of `server`.
     pub fn start(server: &PostgresServer) -> Pooler {
+        Tool::Pgbouncer.require();
         let (folder, port) = (TempFolder::new(), free_port());
         let (file, users) = (folder.join("pgbouncer.ini"), folder.join("users"));
         std::fs::write(&users, "\"postgres\" \"\"\n").unwrap();

@@ -1,6 +1,7 @@
 //! A private Redis server.
 
 use crate::process::{free_port, read_text};
+use crate::tool::Tool;
 #[cfg(feature = "redis-client")]
 use redis::{Connection, FromRedisValue, RedisResult};
 use rustix::process::{Pid, Signal, kill_process};
@@ -40,6 +41,7 @@ impl RedisServer {
 
     /// Starts a server with its files in `dir`.
     pub fn start_in(dir: &Path, options: &[&str]) -> RedisServer {
+        Tool::Redis.require();
         // Another process may take the free port before the server does.
         for _ in 0..5 {
             let port = free_port();

@@ -2,6 +2,7 @@
 
 use crate::process::free_port;
 use crate::redis::RedisServer;
+use crate::tool::Tool;
 use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
@@ -116,6 +117,7 @@ pub struct Sentinel {
 impl Sentinel {
     /// Starts a sentinel for the primary on this port.
     pub fn start(primary: u16) -> Sentinel {
+        Tool::Redis.require();
         // Another process may take the free port before the sentinel does.
         for _ in 0..5 {
             let port = free_port();

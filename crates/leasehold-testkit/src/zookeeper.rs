@@ -1,6 +1,7 @@
 //! A private ZooKeeper server, or several that form an ensemble.
 
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
+use crate::tool::Tool;
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -31,6 +32,7 @@ impl ZookeeperServer {
 
     /// Starts several servers that elect a leader.
     pub fn ensemble(members: usize, settings: &str) -> Vec<ZookeeperServer> {
+        Tool::Zookeeper.require();
         let ports: Vec<u16> = (0..members * 3).map(|_| free_port()).collect();
         let member_line =
             |n: usize| format!("server.{n}=127.0.0.1:{}:{}\n", ports[3 * n + 1], ports[3 * n + 2]);

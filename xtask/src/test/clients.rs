@@ -1,10 +1,10 @@
 //! Runs the tests of the Python, Java, Node.js and Go clients against the built CLI.
 
-use super::packages;
+use super::needs::Needs;
 use super::report::Counts;
 use super::runner::GroupRun;
+use crate::tools::Tool;
 use crate::{dist, processes, python, tree};
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
@@ -14,7 +14,7 @@ use std::{env, io};
 pub struct Client {
     /// The name of its group, and of its directory under `clients`.
     pub name: &'static str,
-    tools: &'static [&'static str],
+    toolchain: Tool,
     /// Shell commands, which run in its directory.
     steps: &'static [&'static str],
     /// Additional commands for `--long`.
@@ -24,7 +24,7 @@ pub struct Client {
 pub const CLIENTS: [Client; 3] = [
     Client {
         name: "java",
-        tools: &["javac", "mvn"],
+        toolchain: Tool::Maven,
         steps: &[
             "mvn --batch-mode --no-transfer-progress verify -Dquick",
             "python3 ../check.py --driver -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
@@ -34,7 +34,7 @@ pub const CLIENTS: [Client; 3] = [
     },
     Client {
         name: "node",
-        tools: &["node", "npm"],
+        toolchain: Tool::Node,
         steps: &[
             "{ [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } \
              && npm test",
@@ -43,7 +43,7 @@ pub const CLIENTS: [Client; 3] = [
     },
     Client {
         name: "go",
-        tools: &["go"],
+        toolchain: Tool::Go,
         steps: &["go test -count=1 -race -v ./...", "cd dev && go test -count=1 -race -v ./..."],
         long_steps: &[
             "cd dev && ./lint long",
@@ -52,21 +52,32 @@ pub const CLIENTS: [Client; 3] = [
     },
 ];
 
+impl Client {
+    pub fn needs(&self, long: bool) -> Needs {
+        // The conformance suite is written in Python.
+        let mut needs = Needs::for_all_tests(&[self.toolchain, Tool::Python, Tool::Redis]);
+        if self.toolchain == Tool::Maven {
+            needs.some_tests = vec![Tool::Jdk21, Tool::UserNamespaces];
+            needs.some_tests.extend(long.then_some(Tool::Gradle));
+        }
+        needs
+    }
+}
+
 /// Maven runs too briefly for the JVM's optimizing compiler to pay off.
 const MAVEN_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 
 impl GroupRun<'_> {
     pub(super) fn run_client(&mut self, client: &Client) -> io::Result<()> {
-        if let Some(tool) = client.tools.iter().find(|tool| packages::which(tool).is_none()) {
-            self.skip("the client", &format!("{tool} is not installed"));
-            return Ok(());
-        }
-        let (root, long) = (self.setup.root, self.setup.long);
-        let extra_env = if long { long_test_env(root, client)? } else { None };
+        let root = self.setup.root;
+        let long = self.setup.long;
         for step in client.steps.iter().chain(client.long_steps.iter().filter(|_| long)) {
             let mut command = processes::with_default_signals("sh".as_ref());
             command.args(["-c", step]).current_dir(root.join("clients").join(client.name));
-            command.envs(test_env(root)).envs(extra_env.clone());
+            command.envs(test_env(root));
+            if long && client.toolchain == Tool::Go {
+                command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
+            }
             command.env("MAVEN_OPTS", env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()));
             let outcome = self.execute(&mut command)?;
             let tally = Counts::from_client(&outcome.stdout);
@@ -87,11 +98,6 @@ impl GroupRun<'_> {
         if self.setup.long {
             command.args(["-m", "long or not long"]);
             command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
-        }
-        if file.ends_with("test_backends.py") {
-            let programs =
-                [("prometheus", "prometheus"), ("jaeger-all-in-one", "jaeger-all-in-one")];
-            command.env("PATH", path_with_tools(root, &programs)?);
         }
         self.run_pytest(command.arg(file))
     }
@@ -119,25 +125,6 @@ impl GroupRun<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the environment variable that a client's `--long` tests need, if any.
-fn long_test_env(root: &Path, client: &Client) -> io::Result<Option<(&'static str, OsString)>> {
-    Ok(match client.name {
-        "go" => Some(("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?.into())),
-        // Debian's Gradle is too old, so put conda-forge's first.
-        "java" => Some(("PATH", path_with_tools(root, &[("gradle", "gradle")])?)),
-        _ => None,
-    })
-}
-
-/// Installs each program from its conda-forge package, and returns a `PATH` that starts with them.
-fn path_with_tools(root: &Path, programs: &[(&str, &str)]) -> io::Result<OsString> {
-    let (target, path) = (tree::target(root), env::var_os("PATH").unwrap_or_default());
-    let installed = programs
-        .iter()
-        .filter_map(|(program, package)| packages::install_from_conda(&target, program, package));
-    env::join_paths(installed.chain(env::split_paths(&path))).map_err(io::Error::other)
 }
 
 /// Names the binary under test, and a bytecode cache outside of the source tree that hundreds of

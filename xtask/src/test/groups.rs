@@ -1,9 +1,10 @@
 //! The test groups: their names, and how and when they run.
 
 use super::clients::{CLIENTS, Client};
-use super::packages::{REDIS_VERSIONS, RedisVersion};
+use super::needs::{self, DEBIAN_STORES, Needs};
 use super::schedule::Job;
 use crate::python;
+use crate::tools::Tool;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -14,6 +15,7 @@ use std::path::Path;
 pub struct Group {
     pub name: String,
     pub kind: Kind,
+    pub needs: Needs,
 }
 
 impl Job for Group {
@@ -23,6 +25,21 @@ impl Job for Group {
 }
 
 impl Group {
+    pub fn new(name: &str, kind: Kind, needs: Needs) -> Group {
+        Group { name: name.into(), kind, needs }
+    }
+
+    /// Returns the group of the integration tests in the module `name`.
+    fn for_module(name: &str) -> Group {
+        Group::new(name, Kind::Rust(Selection::new(&[name])), needs::of_rust_group(name))
+    }
+
+    /// Returns the group of all tests in the binaries of `target`.
+    fn for_binary(name: &str, target: Option<&'static str>) -> Group {
+        let selection = Selection { target, ..Selection::default() };
+        Group::new(name, Kind::Rust(selection), needs::of_rust_group(name))
+    }
+
     /// Returns true if the group is `name` or a part of it, as `python/fence` is of `python`.
     pub fn is_in(&self, name: &str) -> bool {
         self.name == name || self.name.split('/').next() == Some(name)
@@ -115,7 +132,7 @@ pub enum Kind {
     Install,
     /// Compiles the CLI and the library with the documented commands.
     Builds,
-    /// Type-checks the CLI for macOS.
+    /// Type-checks the library, the CLI, xtask and their tests for macOS.
     Macos,
     /// Runs the Windows build under Wine.
     Windows,
@@ -133,8 +150,6 @@ pub struct Selection {
     /// Unless this is empty, a test's name within its module must contain one of these strings.
     pub only: &'static [&'static str],
     pub skip: Option<&'static str>,
-    /// A Redis or Valkey server to use instead of the system's.
-    pub server: Option<RedisVersion>,
 }
 
 impl Selection {
@@ -169,8 +184,9 @@ const CROWDS: &str = "crowds";
 
 const LONG_ONLY: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
 
-/// The groups that repeat MariaDB's tests on Oracle's MySQL, which is a large download.
-pub const ORACLE_MYSQL: &str = "mysql-9";
+/// The oldest supported Redis, and the newest Redis and Valkey, with the names of their groups.
+const REDIS_VERSIONS: [(&str, Tool); 3] =
+    [("redis-6.0", Tool::Redis6), ("redis-8", Tool::Redis8), ("valkey-9", Tool::Valkey9)];
 
 /// Substrings of the names of tests whose subject differs between Redis versions: native releases,
 /// ACLs, out-of-memory errors, replica roles and `WAITAOF`. Only `--long` runs the other tests on
@@ -190,43 +206,74 @@ const VERSION_SPECIFIC: [&str; 7] = [
 /// # Errors
 /// Fails on an I/O error.
 pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
-    let group = |name: &str, selection| Group { name: name.into(), kind: Kind::Rust(selection) };
-    let binary = |name, target| group(name, Selection { target, ..Selection::default() });
-    let mut groups = vec![binary("units", None)];
-    let tests = integration_modules(root)?;
-    let short = tests.iter().filter(|name| !LONG_ONLY.contains(&name.as_str()));
-    groups.extend(short.map(|name| group(name, Selection::new(&[name]))));
-    groups.extend(SEPARATE_BINARIES.map(|name| binary(name, Some(name))));
-    for other in REDIS_VERSIONS {
-        let tests =
-            ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
-        // The cluster tests set `cluster-port`, which Redis 7 introduced.
-        let (skip, server) = ((other == REDIS_VERSIONS[0]).then_some("cluster"), Some(other));
-        let only: &[&str] = if long { &[] } else { &VERSION_SPECIFIC };
-        groups.push(group(other.name, Selection { only, skip, server, ..Selection::new(&tests) }));
-        let suites = Selection { only: &["redis::"], server, ..Selection::new(&["conformance"]) };
-        groups.push(group(&format!("{}-suites", other.name), suites));
+    let mut groups = vec![Group::for_binary("units", None)];
+    let modules = integration_modules(root)?;
+    let short_modules = modules.iter().filter(|name| !LONG_ONLY.contains(&name.as_str()));
+    groups.extend(short_modules.map(|name| Group::for_module(name)));
+    groups.extend(SEPARATE_BINARIES.map(|name| Group::for_binary(name, Some(name))));
+    for (name, server) in REDIS_VERSIONS {
+        groups.extend(redis_version_groups(name, server, long));
     }
-    groups.push(Group { name: "doc-tests".into(), kind: Kind::DocTests });
-    groups.push(Group { name: "completions".into(), kind: Kind::Completions });
+    groups.push(Group::new("doc-tests", Kind::DocTests, Needs::default()));
+    groups.push(Group::new("completions", Kind::Completions, Needs::default()));
+
     groups.extend(python_groups(root, long)?);
-    groups.extend(CLIENTS.iter().map(|it| Group { name: it.name.into(), kind: Kind::Client(it) }));
-    groups.push(Group { name: "docs".into(), kind: Kind::Docs });
-    groups.push(Group { name: "install".into(), kind: Kind::Install });
+    for client in &CLIENTS {
+        groups.push(Group::new(client.name, Kind::Client(client), client.needs(long)));
+    }
+
+    let python = Needs::for_all_tests(&[Tool::PythonPackages]);
+    groups.push(Group::new("docs", Kind::Docs, Needs::for_some_tests(&[Tool::Redis])));
+    groups.push(Group::new("install", Kind::Install, python));
     if builds || long {
-        groups.push(Group { name: "builds".into(), kind: Kind::Builds });
+        groups.push(Group::new("builds", Kind::Builds, Needs::for_some_tests(&[Tool::Redis])));
     }
     if long {
-        groups.push(Group { name: "macos".into(), kind: Kind::Macos });
-        groups.push(Group { name: "windows".into(), kind: Kind::Windows });
-        groups.push(Group { name: "chaos".into(), kind: Kind::Chaos });
-        groups.extend(LONG_ONLY.map(|name| group(name, Selection::new(&[name]))));
-        let suites = ["conformance", "fence", "group_commit", "records", "transactions"];
-        let suites = Selection { only: &["mysql"], ..Selection::new(&suites) };
-        groups.push(group(&format!("{ORACLE_MYSQL}/faults"), Selection::new(&["mysql"])));
-        groups.push(group(&format!("{ORACLE_MYSQL}/suites"), suites));
+        groups.extend(long_groups());
     }
     Ok(groups)
+}
+
+/// Returns the groups that repeat the tests of Redis on another `server`.
+fn redis_version_groups(name: &str, server: Tool, long: bool) -> [Group; 2] {
+    let modules =
+        ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
+    let tests = Selection {
+        only: if long { &[] } else { &VERSION_SPECIFIC },
+        // The cluster tests set `cluster-port`, which Redis 7 introduced.
+        skip: (server == Tool::Redis6).then_some("cluster"),
+        ..Selection::new(&modules)
+    };
+    let suites = Selection { only: &["redis::"], ..Selection::new(&["conformance"]) };
+
+    let needs = Needs::for_all_tests(&[server]);
+    [
+        Group::new(name, Kind::Rust(tests), needs.clone()),
+        Group::new(&format!("{name}-suites"), Kind::Rust(suites), needs),
+    ]
+}
+
+fn long_groups() -> Vec<Group> {
+    let wine = [Tool::PythonPackages, Tool::Redis, Tool::Wine, Tool::Micromamba];
+    let network = [&DEBIAN_STORES[..], &[Tool::PythonPackages, Tool::NetworkTools]].concat();
+    let mut groups = vec![
+        Group::new("macos", Kind::Macos, Needs::for_all_tests(&[Tool::Python])),
+        Group::new("windows", Kind::Windows, Needs::for_all_tests(&wine)),
+        Group::new("chaos", Kind::Chaos, Needs::for_all_tests(&network)),
+    ];
+    groups.extend(LONG_ONLY.map(Group::for_module));
+
+    // These repeat MariaDB's tests on Oracle's MySQL, which is a large download.
+    let mysql = Needs::for_all_tests(&[Tool::OracleMysql]);
+    let modules = ["conformance", "fence", "group_commit", "records", "transactions"];
+    let suites = Selection { only: &["mysql"], ..Selection::new(&modules) };
+    groups.push(Group::new(
+        "mysql-9/faults",
+        Kind::Rust(Selection::new(&["mysql"])),
+        mysql.clone(),
+    ));
+    groups.push(Group::new("mysql-9/suites", Kind::Rust(suites), mysql));
+    groups
 }
 
 /// Returns one group per Python test file, since pytest runs one test at a time.
@@ -239,7 +286,7 @@ fn python_groups(root: &Path, long: bool) -> io::Result<Vec<Group>> {
             && (long || !fs::read_to_string(&path)?.contains("pytestmark = pytest.mark.long"))
         {
             let kind = Kind::Python(format!("tests/{file}"));
-            groups.push(Group { name: format!("python/{name}"), kind });
+            groups.push(Group::new(&format!("python/{name}"), kind, needs::of_python_file(name)));
         }
     }
     groups.sort_by(|a, b| a.name.cmp(&b.name));
@@ -298,7 +345,8 @@ mod tests {
             fs::write(tests.join(file), text).unwrap();
         }
 
-        let b = Group { name: "python/b".into(), kind: Kind::Python("tests/test_b.py".into()) };
+        let kind = Kind::Python("tests/test_b.py".into());
+        let b = Group::new("python/b", kind, needs::of_python_file("b"));
         assert_eq!(python_groups(dir.path(), false).unwrap(), [b]);
         assert_eq!(python_groups(dir.path(), true).unwrap()[0].name, "python/a");
     }
@@ -309,7 +357,9 @@ mod tests {
         fs::create_dir(dir.path().join("crates")).unwrap();
         let runs = |long, test| {
             all(dir.path(), long, false).unwrap().iter().any(|group| match &group.kind {
-                Kind::Rust(it) => it.server.is_some() && it.selects(Some(INTEGRATION), test, &[]),
+                Kind::Rust(it) => {
+                    group.name.starts_with("redis-8") && it.selects(Some(INTEGRATION), test, &[])
+                }
                 _ => false,
             })
         };

@@ -5,18 +5,18 @@ mod clients;
 mod groups;
 mod install;
 mod last_release;
-pub mod packages;
+mod libtest;
+pub mod needs;
 mod report;
 mod runner;
 mod rust;
 mod schedule;
 mod windows;
 
-use crate::{python, tree};
-use groups::{Group, Kind, Lane, MIXED_FLEET};
+use crate::tools::Toolbox;
+use groups::{Group, Lane, MIXED_FLEET};
 use report::{Report, Row};
 use runner::Setup;
-use schedule::Limits;
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::Instant;
@@ -28,13 +28,13 @@ const BACKGROUND_NICENESS: i32 = 5;
 /// The tests to run, and how often.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TestOptions {
-    /// Runs this group alone; may be given more than once.
+    /// Runs this group alone, and installs only what it needs; may be given more than once.
     #[arg(long, value_name = "GROUP")]
     only: Vec<String>,
     /// Lists the groups, and runs no tests.
     #[arg(long)]
     list: bool,
-    /// Runs at most so many groups at once [default: two per core, while processors are idle].
+    /// Runs at most so many groups at once [default: one per core].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
     /// Adds the group `builds`, which compiles everything again: with the README's `cargo run`, with
@@ -48,7 +48,24 @@ pub struct TestOptions {
     long: bool,
 }
 
-/// Runs the tests. Returns true if all of them pass.
+impl TestOptions {
+    /// Returns the command that runs the same groups again.
+    fn command_line(&self) -> String {
+        let mut line = String::from("cargo xtask test");
+        if self.long {
+            line += " --long";
+        }
+        if self.builds {
+            line += " --builds";
+        }
+        for group in &self.only {
+            line += &format!(" --only {group}");
+        }
+        line
+    }
+}
+
+/// Runs the tests. Returns true if none of them fails.
 ///
 /// # Errors
 /// Fails if the tests cannot be run at all.
@@ -58,70 +75,64 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
         groups.iter().for_each(|group| println!("{}", group.name));
         return Ok(true);
     }
-    packages::install_missing(&packages::TEST_TOOLS)?;
+    if !cfg!(target_os = "linux") {
+        return Err(io::Error::other(
+            "the full test suite needs Linux; `cargo test --lib --bins` runs the unit tests",
+        ));
+    }
+
+    let wanted = groups.iter().flat_map(|group| group.needs.tools()).collect();
+    let toolbox = Toolbox::provide(root, &wanted);
+
     let started = Instant::now();
     let Some(binaries) = binaries::build(root)? else {
         println!("the build failed, so no test was run\n0 passed, 1 failed");
         return Ok(false);
     };
-    let clouds = packages::CloudServers::install(&tree::target(root));
-    install_tools(root, &groups)?;
+    if groups.iter().any(|group| group.name == MIXED_FLEET) {
+        last_release::binaries(root)?;
+    }
     println!("built in {:.0} s", started.elapsed().as_secs_f64());
 
-    let setup = Setup { root, long: options.long, clouds, binaries };
-    let report = run_groups(&setup, groups, Limits::for_host(options.jobs));
+    let started = Instant::now();
+    let remedy = toolbox.remedy(&options.command_line());
+    let setup = Setup { root, long: options.long, toolbox, binaries };
+    let rows = run_groups(&setup, groups, options.jobs.unwrap_or_else(core_count).max(1));
+
+    let report = Report { rows, time: started.elapsed(), remedy };
     println!("\n{report}");
     Ok(report.total().failed == 0)
 }
 
-/// Installs the tools that several groups need, before the groups run concurrently.
-fn install_tools(root: &Path, groups: &[Group]) -> io::Result<()> {
-    for group in groups {
-        match &group.kind {
-            Kind::Python(_) | Kind::Install => drop(python::dev_tools(root)?),
-            Kind::Chaos => {
-                packages::install_missing(&packages::NETWORK_TOOLS)?;
-                python::dev_tools(root)?;
-            }
-            Kind::Rust(_) if group.name == MIXED_FLEET => drop(last_release::binaries(root)?),
-            Kind::Rust(_) if group.is_in(groups::ORACLE_MYSQL) => {
-                drop(packages::mysqld(&tree::target(root))?)
-            }
-            Kind::Rust(selection) => {
-                selection.server.map(|server| server.install(&tree::target(root))).transpose()?;
-            }
-            _ => {}
-        }
-    }
-    Ok(())
+fn core_count() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Runs the groups, and prints each one's output when it finishes.
-fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Report {
-    let started = Instant::now();
+fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, jobs: usize) -> Vec<Row> {
     groups.sort_by_key(Group::start_order);
-    let run = |lane, limits| {
+    let run = |lane, jobs| {
         let own: Vec<_> = groups.iter().filter(|it| it.lane(setup.long) == lane).cloned().collect();
-        run_lane(setup, &own, limits)
+        run_lane(setup, &own, jobs)
     };
     let mut rows = thread::scope(|scope| {
         let background = scope.spawn(|| {
             // On Linux, this affects only the current thread and the processes that it starts.
             let _ = rustix::process::nice(BACKGROUND_NICENESS);
-            run(Lane::Background, Limits::SERIAL)
+            run(Lane::Background, 1)
         });
-        let shared = run(Lane::Shared, limits);
+        let shared = run(Lane::Shared, jobs);
         [shared, background.join().unwrap_or_else(|panic| panic::resume_unwind(panic))].concat()
     });
-    rows.extend(run(Lane::Exclusive, Limits::SERIAL));
+    rows.extend(run(Lane::Exclusive, 1));
     rows.sort_by(|a, b| a.group.cmp(&b.group));
-    Report { rows, time: started.elapsed() }
+    rows
 }
 
-fn run_lane(setup: &Setup<'_>, groups: &[Group], limits: Limits) -> Vec<Row> {
+fn run_lane(setup: &Setup<'_>, groups: &[Group], jobs: usize) -> Vec<Row> {
     let mut rows = Vec::new();
     let work = |group: &Group| runner::run(setup, group);
-    schedule::run(groups, limits, work, |group, result| {
+    schedule::run(groups, jobs, work, |group, result| {
         let result = result.unwrap_or_else(|_| Err(io::Error::other("xtask panicked")));
         let row = result.unwrap_or_else(|error| Row::failed(&group.name, &error));
         // Keep running the tests even if stdout has been closed.
@@ -148,7 +159,7 @@ mod tests {
     use super::*;
 
     fn group(name: &str) -> Group {
-        Group { name: name.into(), kind: Kind::Docs }
+        Group::new(name, groups::Kind::Docs, needs::Needs::default())
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Parses test results from each tool's output, and formats the final report.
 
-use leasehold_testkit::skip;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -77,50 +77,6 @@ impl Counts {
     }
 }
 
-/// Returns the names of the failed tests in the output of `cargo test`.
-pub fn failures(lines: &[String]) -> Vec<&str> {
-    let is_failure = |line: &String| line.starts_with("test ") && line.ends_with(" ... FAILED");
-    lines
-        .iter()
-        .filter(|line| is_failure(line))
-        .map(|line| &line["test ".len()..line.len() - " ... FAILED".len()])
-        .collect()
-}
-
-/// Returns the names of the ignored tests whose reason mentions `--long`.
-pub fn long_only_tests(lines: &[String]) -> Vec<&str> {
-    let ignored = lines.iter().filter_map(|line| line.split_once(" ... ignored, "));
-    let long = ignored.filter(|(_, reason)| reason.contains("--long"));
-    long.filter_map(|(test, _)| test.strip_prefix("test ")).collect()
-}
-
-/// Returns the name and the reason of each test that called [`skip::because`].
-pub fn skips(lines: &[String]) -> Vec<(&str, &str)> {
-    lines.iter().filter_map(|line| line.split_once(skip::LINE_PREFIX)?.1.split_once(": ")).collect()
-}
-
-/// The prefix of a fixture's panic message when its server did not start.
-const STARTUP_FAILURE: &str = "server did not start: ";
-
-/// Returns true if `test` failed only because a fixture's server did not start. No other failure
-/// may be retried: an assertion that fails even once has found a bug.
-pub fn is_startup_failure(lines: &[String], test: &str) -> bool {
-    let heading = format!("---- {test} stdout ----");
-    let is_end = |line: &&String| line.starts_with("---- ") || *line == "failures:";
-    let is_fixture = |panic: &str| panic.contains("leasehold-testkit/");
-    let only_startup_failed = |start: usize| {
-        let output: Vec<&String> = lines[start + 1..].iter().take_while(|it| !is_end(it)).collect();
-        let mut panics =
-            output.windows(2).filter(|pair| pair[0].contains(" panicked at ")).peekable();
-        panics.peek().is_some()
-            && panics.all(|pair| is_fixture(pair[0]) && pair[1].starts_with(STARTUP_FAILURE))
-    };
-    // Tests in different binaries may have the same name.
-    let starts: Vec<usize> = (0..lines.len()).filter(|i| lines[*i] == heading).collect();
-    let failed = failures(lines).iter().filter(|name| **name == test).count();
-    starts.len() == failed && starts.into_iter().all(only_startup_failed)
-}
-
 fn count_before(line: &str, label: &str) -> u64 {
     let count = line.split(label).next().and_then(|text| text.rsplit(' ').next());
     count.and_then(|digits| digits.parse().ok()).unwrap_or(0)
@@ -140,6 +96,8 @@ pub struct Row {
     pub notes: Vec<String>,
     /// The number of tests that were retried because their server did not start.
     pub retries: u64,
+    /// The names of the tools that the group needs and the machine lacks.
+    pub missing_tools: String,
 }
 
 impl Row {
@@ -152,10 +110,12 @@ impl Row {
 }
 
 /// The results of all groups.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Report {
     pub rows: Vec<Row>,
     pub time: Duration,
+    /// The lines that say how to get the missing tools.
+    pub remedy: Vec<String>,
 }
 
 impl Report {
@@ -164,9 +124,30 @@ impl Report {
         self.rows.iter().for_each(|row| sum.add(row.counts));
         sum
     }
+
+    /// Lists the groups that lacked a tool, under the names of those tools.
+    fn write_skipped_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut by_tools: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for row in self.rows.iter().filter(|row| !row.missing_tools.is_empty()) {
+            let part = if row.counts.passed > 0 { " (in part)" } else { "" };
+            by_tools.entry(&row.missing_tools).or_default().push(format!("{}{part}", row.group));
+        }
+        if by_tools.is_empty() {
+            return Ok(());
+        }
+
+        writeln!(f, "\nSkipped groups:")?;
+        for (tools, groups) in by_tools {
+            writeln!(f, "  without {tools}: {}", groups.join(", "))?;
+        }
+        for line in &self.remedy {
+            writeln!(f, "{line}")?;
+        }
+        writeln!(f)
+    }
 }
 
-/// Writes the table, the notes, and a last line that scripts can parse.
+/// Writes the table, the notes, the skipped groups, and a last line that scripts can parse.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width =
@@ -188,6 +169,8 @@ impl fmt::Display for Report {
         for note in self.rows.iter().flat_map(|row| &row.notes) {
             writeln!(f, "{note}")?;
         }
+        self.write_skipped_groups(f)?;
+
         let sum = self.total();
         let retries: u64 = self.rows.iter().map(|row| row.retries).sum();
         let cpu: Duration = self.rows.iter().map(|row| row.cpu).sum();
@@ -218,27 +201,6 @@ mod tests {
         let lines = lines.map(String::from);
         let counts = Counts::from_cargo(&lines);
         assert_eq!(counts, Counts { passed: 15, failed: 2, skipped: 0 });
-        assert_eq!(failures(&lines), ["a"]);
-    }
-
-    #[test]
-    fn test_is_retried_only_if_server_did_not_start() {
-        let fixture = "thread 'a' panicked at crates/leasehold-testkit/src/process.rs:1:1:\nserver did not start: etcd";
-        let assertion = "thread 'a' panicked at tests/kinds.rs:1:1:\nassertion failed: held <= 3";
-        let imitation = "thread 'a' panicked at tests/kinds.rs:1:1:\nserver did not start: etcd";
-        let is_retried = |outputs: &[&str]| {
-            let section = |output| format!("test a ... FAILED\n---- a stdout ----\n{output}\n");
-            let text: String = outputs.iter().map(section).collect();
-            let text = format!("{text}---- b stdout ----\n{assertion}\nfailures:");
-            is_startup_failure(&text.lines().map(String::from).collect::<Vec<_>>(), "a")
-        };
-
-        assert!(is_retried(&[fixture]));
-        let both = format!("{assertion}\n{fixture}");
-        for outputs in [&[assertion][..], &[imitation], &[&both], &[fixture, assertion], &["Error"]]
-        {
-            assert!(!is_retried(outputs), "{outputs:?}");
-        }
     }
 
     #[test]
@@ -267,19 +229,6 @@ mod tests {
     }
 
     #[test]
-    fn skipped_and_long_only_tests_are_found() {
-        let lines = [
-            "test a::child ... ignored, the entry point of a child process",
-            "test a::soak ... ignored, run by `cargo xtask test --long`",
-            "test skipped: a::as_root: needs root",
-        ];
-
-        let lines = lines.map(String::from);
-        assert_eq!(long_only_tests(&lines), ["a::soak"]);
-        assert_eq!(skips(&lines), [("a::as_root", "needs root")]);
-    }
-
-    #[test]
     fn cpu_time_is_shown_per_group_and_in_total() {
         let row = |group: &str, seconds| Row {
             group: group.into(),
@@ -287,8 +236,7 @@ mod tests {
             ..Row::default()
         };
 
-        let text =
-            Report { rows: vec![row("a", 2), row("b", 5)], time: Duration::ZERO }.to_string();
+        let text = Report { rows: vec![row("a", 2), row("b", 5)], ..Report::default() }.to_string();
 
         assert!(
             text.lines().any(|line| line.starts_with("b ") && line.ends_with(" 5.0")),
@@ -298,11 +246,30 @@ mod tests {
     }
 
     #[test]
+    fn skipped_groups_are_listed_before_their_remedy() {
+        let row = |group: &str, passed, tools: &str| Row {
+            group: group.into(),
+            counts: Counts { passed, ..Counts::default() },
+            missing_tools: tools.into(),
+            ..Row::default()
+        };
+        let rows = vec![row("a", 0, "Redis"), row("b", 3, "Redis"), row("c", 1, "")];
+
+        let text =
+            Report { rows, remedy: vec!["Run this.".into()], ..Report::default() }.to_string();
+
+        assert!(
+            text.contains("Skipped groups:\n  without Redis: a, b (in part)\nRun this.\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
     fn last_line_counts_results_and_retries() {
         let counts = Counts { passed: 4, failed: 0, skipped: 3 };
         let units = Row { group: "units".into(), counts, retries: 2, ..Row::default() };
         let report =
-            Report { rows: vec![units, Row::failed("faults", &"left 7")], time: Duration::ZERO };
+            Report { rows: vec![units, Row::failed("faults", &"left 7")], ..Report::default() };
 
         let text = report.to_string();
         assert_eq!(

@@ -2,24 +2,30 @@
 
 use super::binaries::TestBinary;
 use super::groups::{Group, Kind, Lane};
+use super::install;
+use super::libtest::Watchdog;
 use super::report::{Counts, Row};
-use super::{install, packages};
 use crate::docs::{self, Check};
 use crate::processes::{self, LeakedProcess, Outcome};
+use crate::tools::{self, Tool, Toolbox};
 use crate::{cross, tree};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, io};
 
-/// A command's timeout: the default, and the one for `--long` or a low priority.
-const TIMEOUTS: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(3 * 3600)];
+/// A command's timeout. Each test has a shorter one, from its own framework or the [`Watchdog`].
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
+/// The timeout for `--long`, and for a command with a low priority.
+const SLOW_COMMAND_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 /// The state that all groups share.
 pub struct Setup<'a> {
     pub root: &'a Path,
     pub long: bool,
-    pub clouds: packages::CloudServers,
+    pub toolbox: Toolbox,
     pub binaries: Vec<TestBinary>,
 }
 
@@ -39,7 +45,8 @@ pub struct GroupRun<'a> {
 pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
     let temp_dir = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
     let (started, cpu_before) = (Instant::now(), processes::cpu_time());
-    let result = Row { group: group.name.clone(), ..Row::default() };
+    let missing_tools = tools::names(&setup.toolbox.missing_of(&group.needs.tools()));
+    let result = Row { group: group.name.clone(), missing_tools, ..Row::default() };
     let mut run = GroupRun { setup, group, temp_dir: temp_dir.path(), result };
     if let Err(error) = run.dispatch() {
         run.fail(&error.to_string());
@@ -50,7 +57,14 @@ pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
 
 impl GroupRun<'_> {
     fn dispatch(&mut self) -> io::Result<()> {
-        let (root, temp_dir) = (self.setup.root, self.temp_dir);
+        if !self.setup.toolbox.missing_of(&self.group.needs.all_tests).is_empty() {
+            self.result.output.push(format!("skipped without {}", self.result.missing_tools));
+            self.skip_for_missing_tools(1);
+            return Ok(());
+        }
+
+        let root = self.setup.root;
+        let temp_dir = self.temp_dir;
         let checks = match &self.group.kind {
             Kind::Rust(selection) => return self.run_selection(selection),
             Kind::DocTests => return self.run_doc_tests(),
@@ -59,11 +73,11 @@ impl GroupRun<'_> {
             Kind::Chaos => return self.run_pytest(self.pytest_command(".")?.arg("chaos")),
             Kind::Client(client) => return self.run_client(client),
             Kind::Completions => self.check_completions()?,
-            Kind::Docs => docs::check_all(root, temp_dir)?,
+            Kind::Docs => self.check_documents(docs::Blocks::WithoutCargo)?,
             Kind::Install if self.setup.long => install::check(root, temp_dir, &install::PACKAGES)?,
             Kind::Install => install::check(root, temp_dir, &[install::WHEEL])?,
             Kind::Builds => {
-                let docs_checks = docs::check_builds(root, temp_dir)?;
+                let docs_checks = self.check_documents(docs::Blocks::WithCargo)?;
                 [docs_checks, install::check(root, temp_dir, &install::FROM_GIT)?].concat()
             }
             Kind::Macos => {
@@ -82,21 +96,45 @@ impl GroupRun<'_> {
         Ok(())
     }
 
+    fn check_documents(&mut self, blocks: docs::Blocks) -> io::Result<Vec<Check>> {
+        let has_redis = self.setup.toolbox.missing_of(&[Tool::Redis]).is_empty();
+        let results = docs::check(self.setup.root, self.temp_dir, blocks, has_redis)?;
+        self.skip_for_missing_tools(results.skipped);
+        Ok(results.checks)
+    }
+
     /// Runs one of the group's commands, and records its output.
     pub(super) fn execute(&mut self, command: &mut Command) -> io::Result<Outcome> {
-        let custom = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "PATH"));
-        let path = custom.map(Into::into).or_else(|| env::var_os("PATH")).unwrap_or_default();
-        let folders = env::split_paths(&path).chain(self.setup.clouds.bin_dirs.iter().cloned());
-        command.env("PATH", env::join_paths(folders).map_err(io::Error::other)?);
-        command.env("TMPDIR", self.temp_dir).env_remove("LEASEHOLD_URL");
-        let may_starve = self.group.lane(self.setup.long) == Lane::Background;
-        let timeout = TIMEOUTS[usize::from(self.setup.long || may_starve)];
-        let (outcome, leaked) = processes::run(command, timeout, self.temp_dir)?;
+        let outcome = self.execute_silently(command)?;
         self.result.output.extend(outcome.stderr.iter().chain(&outcome.stdout).cloned());
+        Ok(outcome)
+    }
+
+    /// Runs one of the group's commands, and leaves its output to the caller.
+    pub(super) fn execute_silently(&mut self, command: &mut Command) -> io::Result<Outcome> {
+        self.setup.toolbox.configure(command, &self.group.needs.tools())?;
+        command.env("TMPDIR", self.temp_dir).env_remove("LEASEHOLD_URL");
+
+        // Such a test may take very long without hanging, so it is named but not stopped.
+        let may_be_slow = self.setup.long || self.group.lane(false) == Lane::Background;
+        let timeout = if may_be_slow { SLOW_COMMAND_TIMEOUT } else { COMMAND_TIMEOUT };
+        let mut watchdog = Watchdog::default();
+        let mut hung = Vec::new();
+        let watch = |lines: &[String]| {
+            for test in watchdog.observe(lines, Instant::now()) {
+                let message = format!("{test} has not finished in {:?}", Watchdog::TEST_TIMEOUT);
+                println!("{}: {message}", self.group.name);
+                hung.extend(Some(message).filter(|_| !may_be_slow));
+            }
+            if hung.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let (outcome, leaked) = processes::run_watched(command, timeout, self.temp_dir, watch)?;
+
         self.report_leaks(leaked);
-        if outcome.status.is_none() {
+        if outcome.status.is_none() && hung.is_empty() {
             self.note(&format!("timed out after {timeout:?}"));
         }
+        hung.iter().for_each(|message| self.note(message));
         Ok(outcome)
     }
 
@@ -105,17 +143,27 @@ impl GroupRun<'_> {
         self.result.counts.add(counts);
         // A test binary that crashed or did not build prints no summary line.
         if !outcome.success() && counts.failed == 0 {
-            self.fail("a command failed without naming a test");
+            self.fail("a command failed without a result for each test");
         }
     }
 
     /// Reports a test that did not run. In CI, every test must run.
     pub(super) fn skip(&mut self, test: &str, reason: &str) {
-        if env::var_os("CI").is_some_and(|value| !value.is_empty()) {
+        if is_ci() {
             return self.fail(&format!("{test} was skipped, which fails in CI: {reason}"));
         }
         self.result.counts.skipped += 1;
         self.note(&format!("{test} was skipped: {reason}"));
+    }
+
+    /// Counts tests that lacked a tool, which the report names once. In CI, every test must run.
+    pub(super) fn skip_for_missing_tools(&mut self, count: u64) {
+        if count > 0 && is_ci() {
+            self.result.counts.failed += count;
+            let tools = self.result.missing_tools.clone();
+            return self.note(&format!("tests were skipped without {tools}, which fails in CI"));
+        }
+        self.result.counts.skipped += count;
     }
 
     pub(super) fn note(&mut self, text: &str) {
@@ -151,4 +199,8 @@ impl GroupRun<'_> {
         };
         scripts.into_iter().map(check).collect()
     }
+}
+
+fn is_ci() -> bool {
+    env::var_os("CI").is_some_and(|value| !value.is_empty())
 }

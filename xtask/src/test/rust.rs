@@ -1,11 +1,11 @@
 //! Runs the groups of Rust tests.
 
 use super::binaries::TestBinary;
-use super::groups::{MIXED_FLEET, ORACLE_MYSQL, Selection};
-use super::report::{self, Counts};
+use super::groups::{MIXED_FLEET, Selection};
+use super::report::Counts;
 use super::runner::GroupRun;
-use super::{last_release, packages};
-use crate::{cargo, processes, tree};
+use super::{core_count, last_release, libtest};
+use crate::{cargo, processes, tools};
 use std::process::Command;
 use std::{env, io};
 
@@ -17,7 +17,7 @@ const LONG_CONTENTION_SECONDS: &str = "60";
 const SEED_VARIABLES: [&str; 2] = ["LEASEHOLD_SEED", "PROPTEST_RNG_SEED"];
 
 /// How many tests of a group run concurrently, unless they are CPU-bound.
-const TEST_THREADS: &str = "4";
+const TEST_THREADS: usize = 4;
 
 /// Only `--long` runs these suites, which send thousands of requests that each take milliseconds.
 const SLOW_SUITES: [&str; 4] = [
@@ -36,18 +36,13 @@ impl GroupRun<'_> {
         for binary in &setup.binaries {
             let is_selected =
                 |test: &&str| selection.selects(binary.target.as_deref(), test, &slow);
-            let mut tests = Vec::new();
-            for test in binary.tests.iter().map(String::as_str).filter(is_selected) {
-                is_empty = false;
-                match setup.clouds.missing_for(test).filter(|_| binary.target.is_some()) {
-                    Some(server) => self.skip(test, &format!("{server} cannot be installed")),
-                    None => tests.push(test),
-                }
-            }
-            let lines = self.run_tests(binary, selection, &tests, None)?;
+            let tests: Vec<&str> =
+                binary.tests.iter().map(String::as_str).filter(is_selected).collect();
+            is_empty &= tests.is_empty();
+
+            let lines = self.run_tests(binary, &tests, None)?;
             if setup.long {
-                let tests = report::long_only_tests(&lines);
-                self.run_tests(binary, selection, &tests, Some("--ignored"))?;
+                self.run_tests(binary, &libtest::long_only_tests(&lines), Some("--ignored"))?;
             }
         }
         if is_empty {
@@ -60,8 +55,9 @@ impl GroupRun<'_> {
     pub(super) fn run_doc_tests(&mut self) -> io::Result<()> {
         let mut command = processes::with_default_signals(&cargo());
         command.args(["test", "--workspace", "--all-features", "--no-fail-fast", "--doc"]);
+        command.env("RUST_TEST_THREADS", self.test_threads().to_string());
         let outcome = self.execute(command.current_dir(self.setup.root))?;
-        report::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
+        libtest::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
         self.record(&outcome, Counts::from_cargo(&outcome.stdout));
         Ok(())
     }
@@ -70,7 +66,6 @@ impl GroupRun<'_> {
     fn run_tests(
         &mut self,
         binary: &TestBinary,
-        selection: &Selection,
         tests: &[&str],
         flag: Option<&str>,
     ) -> io::Result<Vec<String>> {
@@ -78,45 +73,75 @@ impl GroupRun<'_> {
         if tests.is_empty() {
             return Ok(Vec::new());
         }
-        let outcome = self.execute(self.command(binary, selection)?.args(flag).args(tests))?;
-        self.record(&outcome, Counts::from_cargo(&outcome.stdout));
-        for failed in report::failures(&outcome.stdout) {
-            if !report::is_startup_failure(&outcome.stdout, failed) {
-                self.note(&format!("{failed} failed"));
-                continue;
-            }
-            let retry = self.execute(self.command(binary, selection)?.args(flag).arg(failed))?;
-            self.result.retries += 1;
-            let passed = retry.success() && Counts::from_cargo(&retry.stdout).passed > 0;
-            if passed {
-                self.result.counts.passed += 1;
-                self.result.counts.failed = self.result.counts.failed.saturating_sub(1);
-            }
-            let verdict = if passed { "passed" } else { "failed" };
-            self.note(&format!("{failed} {verdict} on a retry, after its server did not start"));
-        }
-        for (test, reason) in report::skips(&outcome.stdout) {
-            // The test harness cannot skip a test at run time, and counted it as passed.
-            self.result.counts.passed = self.result.counts.passed.saturating_sub(1);
+        let outcome = self.execute_silently(self.command(binary)?.args(flag).args(tests))?;
+        let lines = &outcome.stdout;
+
+        let (lacked_tool, failed): (Vec<&str>, Vec<&str>) =
+            libtest::failures(lines).into_iter().partition(|test| self.lacked_tool(lines, test));
+        self.result.output.extend_from_slice(&outcome.stderr);
+        self.result.output.extend(libtest::show_as_skipped(lines, &lacked_tool));
+
+        // The harness cannot skip a test at run time. It has counted one that lacked a tool as
+        // failed, and one that skipped itself as passed.
+        let skips = libtest::skips(lines);
+        let counts = Counts::from_cargo(lines);
+        self.record(&outcome, counts);
+        self.result.counts.failed -= counts.failed.min(lacked_tool.len() as u64);
+        self.result.counts.passed -= counts.passed.min(skips.len() as u64);
+        self.skip_for_missing_tools(lacked_tool.len() as u64);
+        for (test, reason) in skips {
             self.skip(test, reason);
+        }
+
+        for test in failed {
+            if let Some(tool) = libtest::missing_tool(lines, test) {
+                self.note(&format!("{test} uses {tool}: add it to xtask/src/test/needs.rs"));
+            } else if libtest::is_startup_failure(lines, test) {
+                self.retry(binary, test, flag)?;
+            } else {
+                self.note(&format!("{test} failed"));
+            }
         }
         Ok(outcome.stdout)
     }
 
+    /// Returns true if `test` stopped at a tool that its group declares and the machine lacks.
+    fn lacked_tool(&self, lines: &[String], test: &str) -> bool {
+        let declared = tools::with_requirements(self.group.needs.tools());
+        let id = libtest::missing_tool(lines, test);
+        // A declared tool is withheld only if it is missing.
+        declared.iter().any(|tool| id == Some(&tool.id()))
+    }
+
+    /// Runs a test again whose server did not start.
+    fn retry(&mut self, binary: &TestBinary, test: &str, flag: Option<&str>) -> io::Result<()> {
+        let retry = self.execute(self.command(binary)?.args(flag).arg(test))?;
+        self.result.retries += 1;
+
+        let passed = retry.success() && Counts::from_cargo(&retry.stdout).passed > 0;
+        if passed {
+            self.result.counts.passed += 1;
+            self.result.counts.failed = self.result.counts.failed.saturating_sub(1);
+        }
+        let verdict = if passed { "passed" } else { "failed" };
+        self.note(&format!("{test} {verdict} on a retry, after its server did not start"));
+        Ok(())
+    }
+
+    fn test_threads(&self) -> usize {
+        if self.group.mostly_waits(self.setup.long) {
+            return TEST_THREADS;
+        }
+        // With one thread, the harness does not warn of slow tests, which the watchdog relies on.
+        core_count().max(2)
+    }
+
     /// Returns the command for a test binary. The caller appends the test names.
-    fn command(&self, binary: &TestBinary, selection: &Selection) -> io::Result<Command> {
+    fn command(&self, binary: &TestBinary) -> io::Result<Command> {
         let root = self.setup.root;
         let mut command = processes::with_default_signals(binary.path.as_os_str());
         command.arg("--exact").current_dir(&binary.package_dir);
-        if self.group.mostly_waits(self.setup.long) {
-            command.env("RUST_TEST_THREADS", TEST_THREADS);
-        }
-        if let Some(server) = selection.server {
-            command.env(packages::REDIS_SERVER_ENV, server.install(&tree::target(root))?);
-        }
-        if self.group.is_in(ORACLE_MYSQL) {
-            command.env(packages::MYSQL_SERVER_ENV, packages::mysqld(&tree::target(root))?);
-        }
+        command.env("RUST_TEST_THREADS", self.test_threads().to_string());
         if self.group.name == MIXED_FLEET {
             command.envs(last_release::binaries(root)?);
         }

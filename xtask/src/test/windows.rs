@@ -1,7 +1,7 @@
 //! Runs the Windows build under Wine: the library's tests, then the CLI and the clients end to end.
 
-use super::packages;
-use super::report::{self, Counts};
+use super::libtest;
+use super::report::Counts;
 use super::runner::GroupRun;
 use crate::processes::must_run;
 use crate::{cross, tree};
@@ -16,7 +16,6 @@ const CARGO_TEST_ARGS: &str = "--no-fail-fast --lib --bins --test windows -- --i
 impl GroupRun<'_> {
     pub(super) fn run_windows(&mut self) -> io::Result<()> {
         let root = self.setup.root;
-        packages::install_missing(&packages::WINE)?;
         // With a test among the targets, the dependencies get the same features as in the test
         // build.
         let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS_TARGET)?;
@@ -44,7 +43,7 @@ impl GroupRun<'_> {
         command.arg(cargo.get_program()).args(cargo.get_args()).current_dir(root);
         command.envs(cargo.get_envs().filter_map(|(name, value)| Some((name, value?))));
         let outcome = self.execute(&mut command)?;
-        report::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
+        libtest::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
         self.record(&outcome, Counts::from_cargo(&outcome.stdout));
         Ok(())
     }

@@ -3,6 +3,7 @@
 use crate::support::{Process, TestDir, wait_for};
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::MinioServer;
+use leasehold_testkit::tool::Tool;
 use rustix::process::Signal;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -70,6 +71,7 @@ fn counter_is_exact_when_kubernetes_freezes_and_restarts() {
 }
 
 fn run_an_hour_ahead(url: &str, args: &[&str]) -> (Option<i32>, String) {
+    Tool::Faketime.require();
     let dir = TestDir::new();
     let mut command = Command::new("faketime");
     // Leases are measured on the monotonic clock, which is not shifted.

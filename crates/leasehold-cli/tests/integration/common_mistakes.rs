@@ -2,6 +2,7 @@
 
 use crate::support::server::Server;
 use crate::support::{Process, TestDir, children, code, err, out, wait_for, wait_for_file};
+use leasehold_testkit::tool::Tool;
 use std::process::Output;
 
 /// Runs a script in the test's directory, with `leasehold` on the `PATH`.
@@ -167,7 +168,9 @@ fn claim_is_released_if_it_cannot_be_printed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
 fn run_works_with_process_group_outside_pid_namespace() {
+    Tool::UserNamespaces.require();
     let dir = TestDir::new();
     let output = run_shell(
         &dir,

@@ -3,6 +3,7 @@
 use crate::support::server::Server;
 use crate::support::{TestDir, code, err, out, send_signal, wait_for};
 use leasehold_testkit::skip;
+use leasehold_testkit::tool::Tool;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
@@ -18,7 +19,9 @@ fn run_bash(dir: &TestDir, script: &str) -> Output {
 
 /// Waiting could block the very command that would free up space.
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
 fn full_disk_fails_without_waiting() {
+    Tool::UserNamespaces.require();
     let dir = TestDir::new();
     fs::create_dir(dir.path("state")).unwrap();
     let script = "mount -t tmpfs -o size=300k none state && dd if=/dev/zero of=state/fill bs=1k 2>/dev/null; \
@@ -33,7 +36,9 @@ fn full_disk_fails_without_waiting() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
 fn unwritable_home_fails_without_waiting() {
+    Tool::UserNamespaces.require();
     let dir = TestDir::new();
     fs::create_dir(dir.path("state")).unwrap();
     let run = "$LEASEHOLD run a -- echo ran; echo code $?";
@@ -68,6 +73,7 @@ fn low_file_descriptor_limit_does_not_panic() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn without_proc_run_works_on_redis_but_not_on_sqlite() {
+    Tool::UserNamespaces.require();
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     let run = |options: &str| {
@@ -91,7 +97,9 @@ fn run_without(folder: &str, dir: &TestDir, args: &str) -> Output {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
 fn without_proc_doctor_reports_sqlite_as_unusable() {
+    Tool::UserNamespaces.require();
     let output = run_without("/proc", &TestDir::new(), "doctor 2>&1");
 
     assert_ne!(code(&output), 0, "{output:?}");
@@ -101,6 +109,7 @@ fn without_proc_doctor_reports_sqlite_as_unusable() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn localhost_resolves_without_etc_hosts() {
+    Tool::UserNamespaces.require();
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     let url = server.url().replace("127.0.0.1", "localhost");
@@ -111,7 +120,9 @@ fn localhost_resolves_without_etc_hosts() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
 fn missing_dev_null_is_reported() {
+    Tool::UserNamespaces.require();
     for args in ["agent --detach", "bench --verify"] {
         let output = run_without("/dev", &TestDir::new(), args);
 

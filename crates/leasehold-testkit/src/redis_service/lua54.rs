@@ -1,6 +1,7 @@
 //! Runs Redis scripts on the system's `lua5.4`, and sends their commands to a real server.
 
 use super::resp::{Args, Backend, bulk_strings, encode, read_value};
+use crate::tool::Tool;
 use std::io::{self, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
@@ -13,6 +14,7 @@ pub struct Interpreter {
 
 impl Interpreter {
     pub fn start() -> Interpreter {
+        Tool::Lua.require();
         let mut lua = Command::new("lua5.4");
         lua.arg("-e").arg(format!("\n{}", include_str!("interpreter.lua")));
         let spawned = lua.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();

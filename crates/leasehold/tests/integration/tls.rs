@@ -9,6 +9,7 @@ use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::process::TempFolder;
 use leasehold_testkit::process::free_port;
+use leasehold_testkit::tool::Tool;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::process::Command;
 
@@ -26,6 +27,7 @@ impl Certificates {
     }
 
     fn from_script(script: &str) -> Certificates {
+        Tool::Openssl.require();
         let folder = TempFolder::new();
         let output = Command::new("sh")
             .args(["-c", script])

@@ -2,6 +2,7 @@
 
 use super::{Report, doctor_at, run_remedy};
 use crate::support::{TestDir, code, wait_for};
+use leasehold_testkit::tool::Tool;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -127,6 +128,7 @@ fn corrupt_or_foreign_file_is_reported() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn blocking_transaction_is_reported_promptly() {
+    Tool::Sqlite.require();
     let dir = TestDir::new();
     let holder = dir.start("holder", &["run", "a", "--ttl", "1m", "--", "sleep", "60"]);
     wait_for("the lock", || (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));

@@ -10,6 +10,7 @@ mod unhealthy;
 use crate::support::server::Server;
 use crate::support::{TestDir, code, err, out, wait_for};
 use leasehold_testkit::process::free_port;
+use leasehold_testkit::tool::Tool;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -400,6 +401,7 @@ fn failed_snapshot_is_reported() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn sentinel_at_redis_url_is_reported() {
+    Tool::Redis.require();
     let dir = TestDir::new();
     fs::write(dir.path("sentinel.conf"), "").unwrap();
     let port = free_port();
@@ -620,6 +622,7 @@ fn wrong_password_exits_77_and_is_never_printed() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn untrusted_certificate_is_reported_and_trusted_one_works() {
+    Tool::Openssl.require();
     let dir = TestDir::new();
     let (key, cert) = (dir.path("key.pem"), dir.path("cert.pem"));
     let openssl = Command::new("openssl")

@@ -5,12 +5,14 @@ use crate::support::browser::Browser;
 use crate::support::metrics::ServeProcess;
 use crate::support::{Process, wait_for};
 use leasehold_testkit::process::free_port;
+use leasehold_testkit::tool::Tool;
 use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
 /// Starts nginx as one process. It forwards the `Host` header under `/locks/`, but not `/bare/`.
 fn start_nginx(env: &TestEnv, serve: &ServeProcess) -> (Process, u16) {
+    Tool::Nginx.require();
     let (port, upstream) = (free_port(), serve.address);
     let temp_paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temp_paths = temp_paths.map(|name| format!("{name}_temp_path {name};")).concat();

@@ -1,6 +1,7 @@
 //! A headless Chromium, driven through the DevTools protocol over a pipe.
 
 use super::{Process, STEP_TIMEOUT, TestDir};
+use leasehold_testkit::tool::Tool;
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -26,6 +27,7 @@ pub struct Browser {
 impl Browser {
     /// Starts the browser with a viewport of this size, and its files in `dir`.
     pub fn start(dir: &TestDir, (width, height): (u32, u32)) -> Browser {
+        Tool::Chromium.require();
         let [to_browser, from_browser] = ["browser.to", "browser.from"].map(|name| {
             let path = dir.path(name);
             assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());

@@ -119,11 +119,13 @@ impl TestDb {
 
     /// Starts a job without privileges, even if this process runs as root.
     pub fn spawn_unprivileged(&self, job: &str) -> Process {
-        let mut command = self.command(job);
-        if is_root() {
-            command.uid(NOBODY_ID).gid(NOBODY_ID);
+        if !is_root() {
+            return Process::start(&mut self.command(job));
         }
-        Process::start(&mut command)
+
+        // The other user may be unable to enter the directories above the test binary.
+        let mut command = Command::new("/proc/self/exe");
+        Process::start(self.configure(&mut command, job).uid(NOBODY_ID).gid(NOBODY_ID))
     }
 
     /// Starts a job with a file size limit, in `ulimit` blocks. Writes beyond it fail.

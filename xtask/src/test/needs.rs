@@ -1,0 +1,95 @@
+//! The tools that each group of Rust or Python tests needs.
+//!
+//! A Rust test that asks for a tool that is not listed here fails, so the table cannot go stale.
+
+use crate::tools::Tool::{self, *};
+
+/// The tools of a group. `--only` installs no others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    /// Without one of these, the whole group is skipped.
+    pub all_tests: Vec<Tool>,
+    /// Without one of these, only the tests that use it are skipped.
+    pub some_tests: Vec<Tool>,
+}
+
+impl Needs {
+    pub fn for_all_tests(tools: &[Tool]) -> Needs {
+        Needs { all_tests: tools.to_vec(), some_tests: Vec::new() }
+    }
+
+    pub fn for_some_tests(tools: &[Tool]) -> Needs {
+        Needs { all_tests: Vec::new(), some_tests: tools.to_vec() }
+    }
+
+    pub fn tools(&self) -> Vec<Tool> {
+        [&self.all_tests[..], &self.some_tests].concat()
+    }
+}
+
+const SQL: [Tool; 2] = [Postgres, Mariadb];
+
+/// The stores that Debian packages.
+pub const DEBIAN_STORES: [Tool; 5] = [Redis, Postgres, Mariadb, Etcd, Zookeeper];
+
+const CLOUD_STORES: [Tool; 2] = [Minio, Kubernetes];
+
+/// Returns the needs of a module of the integration tests, or of another group of Rust tests.
+pub fn of_rust_group(name: &str) -> Needs {
+    let parts: &[&[Tool]] = match name {
+        "agent_detach" | "bench" | "cluster" | "commands_on_redis" | "cooldown_outage"
+        | "durable" | "examples" | "faults" | "killed_clients" | "local_queue" | "lock_kinds"
+        | "metrics" | "performance" | "queue" | "quorum" | "record" | "redis"
+        | "redis_data_loss" | "redis_faults" | "redis_list" | "redis_model" | "redis_outages"
+        | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
+        | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
+        "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
+        "redis_services" => &[&[Redis, Lua]],
+        "page" => &[&[Redis, Chromium, Nginx]],
+
+        "postgres" => &[&[Postgres, Pgbouncer]],
+        "mysql" => &[&[Mariadb]],
+        "databases" => &[&SQL],
+        "fence" => &[&SQL, &[Redis]],
+        "group_commit" | "many_locks" | "transactions" => &[&SQL, &[Pgbouncer]],
+        "migrations" => &[&SQL, &[Python]],
+        "doctor" => &[&SQL, &[Redis, Lua, Openssl, Sqlite]],
+
+        "etcd" => &[&[Etcd]],
+        "zookeeper" => &[&[Zookeeper]],
+        "objects" => &[&[Minio]],
+        "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
+        "clouds" => &[&CLOUD_STORES, &[Faketime]],
+        "released_bebb3f0" => &[&CLOUD_STORES, &[Redis]],
+
+        "credentials" | "fallback" | "records" | "released_f572e2c" | "rivals" | "top" | "urls" => {
+            &[&DEBIAN_STORES]
+        }
+        "tls" => &[&DEBIAN_STORES, &[Openssl]],
+        "conformance" | "cross_process" | "kinds" | "mixed_fleet" | "network" | "read_only"
+        | "stores" => &[&DEBIAN_STORES, &CLOUD_STORES],
+        _ => &[],
+    };
+    Needs::for_some_tests(&parts.concat())
+}
+
+/// Returns the needs of the Python client's file `test_NAME.py`.
+pub fn of_python_file(name: &str) -> Needs {
+    let for_all_tests: &[Tool] = match name {
+        "host" | "install" | "lease" => &[],
+        "backends" => &[Redis, Prometheus, Jaeger],
+        "credentials" => &[Redis, Openssl],
+        "languages" => &[Redis, Maven, Node, Go],
+        _ => &[Redis],
+    };
+    let for_some_tests: &[Tool] = match name {
+        "host" => &[UserNamespaces],
+        "neighbours" => &[Postgres],
+        _ => &[],
+    };
+
+    Needs {
+        all_tests: [&[PythonPackages], for_all_tests].concat(),
+        some_tests: for_some_tests.to_vec(),
+    }
+}
