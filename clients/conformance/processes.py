@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import socket
 import sys
 from asyncio.subprocess import Process
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from .ports import free_port
 from .verdicts import until
 
 if sys.platform == "win32":
@@ -27,16 +27,8 @@ def environment(**variables: str) -> dict[str, str]:
 
 async def start_redis(place: Path, stack: AsyncExitStack) -> int:
     """Start a Redis server on loopback, and return its port."""
-    for _ in range(5):  # another process may take the port before the server does
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            port: int = free.getsockname()[1]
-        if await _start_redis_at(port, place, stack):
-            return port
-    raise RuntimeError(f"Redis did not start:\n{(place / 'log').read_text()}")
+    port = free_port()
 
-
-async def _start_redis_at(port: int, place: Path, stack: AsyncExitStack) -> bool:
     # Redis opens its Unix socket after its port, so the socket shows that the port is its own.
     ready = str(place / "redis")
     options = ["--port", str(port), "--bind", "127.0.0.1", "--unixsocket", ready]
@@ -45,7 +37,10 @@ async def _start_redis_at(port: int, place: Path, stack: AsyncExitStack) -> bool
     await until(
         lambda: server.returncode is not None or system.accepts(ready), "Redis did not start"
     )
-    return server.returncode is None
+
+    if server.returncode is not None:
+        raise RuntimeError(f"Redis did not start:\n{(place / 'log').read_text()}")
+    return port
 
 
 async def start_agent(address: str, stack: AsyncExitStack) -> Process:

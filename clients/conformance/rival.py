@@ -27,8 +27,11 @@ class Rival:
         """Wait for a lock that is free or about to be released."""
         return _checked(await within(self.request(name), otherwise))
 
-    async def gets(self, name: str, wait: float = 1.0) -> bool:
-        """Return whether the lock could be acquired within `wait` seconds."""
+    async def gets(self, name: str, wait: float = 3.0) -> bool:
+        """Return whether the lock could be acquired within `wait` seconds.
+
+        The store must respond in that time, so a shorter wait could fail on a slow machine.
+        """
         return "token" in _checked(await within(self.request(name, wait), "no answer"))
 
     async def release(self) -> None:

@@ -22,6 +22,9 @@ MOST_STARTING = 2
 MOST_RUNNING = 64
 """How many runs are in progress at once. They mostly wait."""
 
+RUN_TIMEOUT = 240.0
+"""Seconds after which a run counts as hung. Its wait for a turn to start is not included."""
+
 
 @dataclass(frozen=True)
 class Run:
@@ -108,10 +111,21 @@ async def _start_shared(store: str | None, stack: AsyncExitStack) -> Shared:
 
 
 async def _perform(run: Run, shared: Shared, starting: asyncio.Semaphore) -> Outcome:
+    try:
+        async with asyncio.timeout(None) as watchdog:
+            return await _play(run, shared, starting, watchdog)
+    except TimeoutError:
+        return Outcome("FAILED", f"the scene did not finish within {RUN_TIMEOUT:.0f} s")
+
+
+async def _play(
+    run: Run, shared: Shared, starting: asyncio.Semaphore, watchdog: asyncio.Timeout
+) -> Outcome:
     async with AsyncExitStack() as stack:
         stage = Stage(shared, run.program, run.variant, stack)
         try:
             async with starting:
+                watchdog.reschedule(asyncio.get_running_loop().time() + RUN_TIMEOUT)
                 await stage.start(run.scene.needs)
             await run.scene.play(stage)
         except Skipped as skipped:

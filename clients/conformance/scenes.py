@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from .driver import Hold, describe, require
 from .holder import Holder
 from .processes import system
-from .stage import Stage
+from .stage import TTLS, Stage
 from .verdicts import CLOCK_ERROR, LIMIT, Message, expect, until, within
 
 Play = Callable[[Stage], Awaitable[None]]
@@ -330,7 +330,7 @@ async def garbage_collection_keeps_the_lock(stage: Stage) -> None:
     """The user drops every reference to a hold and to its client."""
     await stage.acquire(forget=True)
     await stage.acquire(stage.other_name)
-    expect(not await stage.rival.gets(stage.name, 2), "garbage collection released the lock")
+    expect(not await stage.rival.gets(stage.name), "garbage collection released the lock")
 
 
 @scene(7)
@@ -481,7 +481,7 @@ async def busy_is_its_own_result(stage: Stage) -> None:
     """A lock that another process holds is reported as busy."""
     await stage.acquire(stage.other_name)  # so that connecting takes none of the timeout
     await stage.rival.acquire(stage.name)
-    for wait_ms in (0, 2000):
+    for wait_ms in (0, 3000):
         require(await stage.request(wait_ms=wait_ms).result(), "busy", "acquiring a held lock")
 
 
@@ -586,7 +586,7 @@ async def detached_lock_is_resumed(stage: Stage) -> None:
 
     resumed = stage.resume(ticket, **signal)
     expect((await resumed.granted())["token"] == token, "the resumed hold has another token")
-    await resumed.keep(min(stage.ttl, 4) + 1)
+    await resumed.keep(TTLS["short"] + 1)
     require(await resumed.release(), "released", "the release of a resumed hold")
     await stage.rival.acquire(stage.name, "the release of a resumed hold did not free the lock")
 

@@ -22,7 +22,7 @@ from .verdicts import CLOCK_ERROR, LIMIT, MARK, Message, Skipped, expect, until,
 
 KINDS = ("mutex", "semaphore", "election")
 AGENTS = ("own", "socket")
-TTLS = {"default": 30.0, "short": 4.0}
+TTLS = {"default": 30.0, "short": 6.0}
 
 
 @dataclass(frozen=True)

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from check import wait_until
+from conformance.ports import free_port
 from conformance.processes import environment
 from machine import IS_NATIVE, Windows, Word, install_python, spell, wine
 
@@ -27,12 +28,6 @@ def named(variable: str) -> Path:
     if not os.environ.get(variable):
         pytest.exit(f"{variable} is not set: see clients/windows/README.md", 4)
     return Path(os.environ[variable]).absolute()
-
-
-def free_port() -> int:
-    """Return a port on loopback that is free now."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return int(free.getsockname()[1])
 
 
 @pytest.fixture(scope="session")
@@ -70,7 +65,9 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Start a Redis server on Linux, and return its URL."""
     if IS_NATIVE:
         pytest.skip("Redis does not run on Windows")
-    port, place = free_port(), tmp_path_factory.mktemp("redis")
+
+    port = free_port()
+    place = tmp_path_factory.mktemp("redis")
     options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
     with subprocess.Popen(["redis-server", *options], cwd=place) as server:
         try:

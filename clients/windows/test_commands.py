@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from check import wait_until
-from conftest import free_port
+from conformance.ports import free_port
 from machine import IS_NATIVE, Windows, Word, eventually, spell
 
 

@@ -12,7 +12,7 @@ import textwrap
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -20,10 +20,30 @@ import pytest
 
 import leasehold_lock
 from check import wait_until
+from conformance.ports import free_port
 from leasehold_lock import Lock, Locks
 
 LIMIT = 30.0
 """How many seconds a test waits for something that should happen soon."""
+
+SHORT_TTL = 5.0
+"""The TTL, in seconds, of a lease that a test must both keep and outlast.
+
+Such a lease survives a stall of 2 s. Tests that are not about expiry or renewal use a longer TTL.
+"""
+
+BUSY_TIMEOUT = 2.5
+"""The timeout, in seconds, of an acquire that must learn from the store that a lock is busy.
+
+If the store responds later, the acquire raises `Unavailable`. A mutex that the same client holds
+needs no response, so any timeout will do for it.
+"""
+
+LONG_TEST_TIMEOUT = 3600
+"""After how many seconds a test that is marked `long` counts as hung."""
+
+INTERRUPT_INTERVAL = 10.0
+"""How many seconds pass between two interrupts of a test that has timed out."""
 
 SOURCE = Path(leasehold_lock.__file__).parents[1]
 
@@ -46,6 +66,30 @@ KINDS: dict[str, MakeLock] = {
     "election": lambda locks, name, **terms: locks.election(name, **terms).lead(),
 }
 """Each kind of lock, so that it has one holder at a time."""
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Raise the timeout of long tests."""
+    for item in items:
+        if item.get_closest_marker("long"):
+            item.add_marker(pytest.mark.timeout(LONG_TEST_TIMEOUT))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer() -> Generator[None, object, object]:
+    """Repeat the interrupt, since a hung test may hang again as it waits for its threads."""
+    result = yield
+
+    timeout, _ = signal.getitimer(signal.ITIMER_REAL)
+    signal.setitimer(signal.ITIMER_REAL, timeout, INTERRUPT_INTERVAL)
+    return result
+
+
+def skip_unless_permitted(*command: str) -> None:
+    """Skip the test if the system rejects a command, as a chroot or a container may."""
+    probe = subprocess.run(command, capture_output=True, text=True)
+    if probe.returncode != 0:
+        pytest.skip(f"`{' '.join(command)}` fails here: {probe.stderr.strip()}")
 
 
 def has_exited(pid: int) -> bool:
@@ -156,9 +200,7 @@ def _no_holds_left() -> Iterator[None]:
 @contextmanager
 def redis_server(place: Path) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
     """Start a Redis server. Return its URL and its process."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(place)]
     server = subprocess.Popen(["redis-server", *options, "--logfile", "log"])
     try:

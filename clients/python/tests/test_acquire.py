@@ -15,8 +15,14 @@ from typing import Any
 import pytest
 
 import leasehold_lock
-from conftest import KINDS, LIMIT, MakeLock, Start, eventually
+from conftest import BUSY_TIMEOUT, KINDS, LIMIT, SHORT_TTL, MakeLock, Start, eventually
 from leasehold_lock import Busy, Locks, Lost, NotHeld, Unsupported, _flows, _protocol
+
+
+def shortest_timeout(make: MakeLock) -> float:
+    """Return a timeout within which a client learns that it holds this kind of lock itself."""
+    asks_the_store = make in (KINDS["semaphore"], KINDS["writer"])
+    return BUSY_TIMEOUT if asks_the_store else 0.01
 
 
 @pytest.mark.parametrize("make", KINDS.values(), ids=KINDS)
@@ -27,8 +33,8 @@ def test_a_lock_is_held_from_acquire_to_release(locks: Locks, name: str, make: M
     assert (lock.locked(), lock.owned(), rival.locked(), rival.owned()) == (True, True, True, False)
     assert lock.held.token
     assert rival.acquire(blocking=False) is False
-    assert rival.acquire(timeout=0.01) is False
-    assert rival.acquire(blocking_timeout=timedelta(milliseconds=10)) is False
+    assert rival.acquire(timeout=shortest_timeout(make)) is False
+    assert rival.acquire(blocking_timeout=timedelta(seconds=shortest_timeout(make))) is False
     lock.release()
 
     assert (lock.locked(), lock.owned(), lock.held) == (False, False, None)
@@ -44,7 +50,7 @@ def test_a_task_holds_a_lock_from_acquire_to_release(
         lock = make(locks, name)
         assert await asyncio.wait_for(lock.acquire_async(), LIMIT) is True
         assert (await lock.locked_async(), await lock.owned_async()) == (True, True)
-        assert await make(locks, name).acquire_async(timeout=0.01) is False
+        assert await make(locks, name).acquire_async(timeout=shortest_timeout(make)) is False
         await lock.release_async()
         assert (await lock.locked_async(), await lock.owned_async()) == (False, False)
 
@@ -266,7 +272,7 @@ def test_a_loss_has_its_reason(
     cases: dict[str, Any] = {
         "revoked": {},
         "max_hold": {"max_hold": 0.5},
-        "silence": {"ttl": 2, "silence": 1},
+        "silence": {"ttl": SHORT_TTL, "silence": 1},
     }
 
     if version == 2:
@@ -294,7 +300,7 @@ def test_busy_names_the_holder(locks: Locks, url: str, name: str) -> None:
             assert (holder.label, holder.claim) == ("import 7", held.claim)
 
 
-@pytest.mark.parametrize("timeout", [0.2, None])
+@pytest.mark.parametrize("timeout", [BUSY_TIMEOUT, None])
 def test_a_crowd_of_waiters_shares_its_questions_to_the_store(
     locks: Locks, url: str, name: str, timeout: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -16,7 +16,8 @@ import pytest
 import uvloop
 
 import leasehold_lock
-from conftest import LIMIT, Start, eventually
+from conformance.ports import free_port
+from conftest import LIMIT, SHORT_TTL, Start, eventually
 from leasehold_lock import AsyncHeld, Busy, InvalidRequest, Locks, Lost, Unavailable
 
 Runner = Callable[[Awaitable[None]], None]
@@ -152,7 +153,7 @@ def cancel_anywhere(locks: Locks, run: Runner, times: int) -> None:
             assert second is None
         assert cancelled > times / 10
         for name in names:
-            async with locks.lock(name, timeout=10):
+            async with locks.lock(name, timeout=LIMIT):
                 pass
         connection = locks._pool.for_task()
         assert (connection.leases, connection.calls) == ({}, {})
@@ -235,7 +236,7 @@ def test_a_blocked_loop_keeps_its_lock(
     monkeypatch.setattr(leasehold_lock._lease, "CHECK_LIMIT", LIMIT)  # for a slow machine
 
     async def main() -> None:
-        async with locks.lock(name, ttl=2) as held:
+        async with locks.lock(name, ttl=SHORT_TTL) as held:
             time.sleep(held.left)  # noqa: ASYNC251
             assert held.left == 0
             await asyncio.sleep(0.05)
@@ -262,13 +263,14 @@ def test_a_request_may_connect_by_itself(url: str, name: str, run: Runner) -> No
 
 
 def test_a_request_that_found_no_store_is_forgotten(run: Runner) -> None:
+    url = f"redis://127.0.0.1:{free_port()}"
     seen: list[weakref.ref[asyncio.Event]] = []
 
     async def request() -> None:
         local = asyncio.Event()
         seen.append(weakref.ref(local))
         with pytest.raises(Unavailable):
-            async with leasehold_lock.connect("redis://127.0.0.1:1").lock("a", timeout=0):
+            async with leasehold_lock.connect(url).lock("a", timeout=0):
                 pass
 
     async def main() -> None:
@@ -281,7 +283,7 @@ def test_a_request_that_found_no_store_is_forgotten(run: Runner) -> None:
 
 def test_locks_can_be_closed_after_an_error(run: Runner) -> None:
     async def main() -> None:
-        with leasehold_lock.connect("redis://127.0.0.1:1") as locks:
+        with leasehold_lock.connect(f"redis://127.0.0.1:{free_port()}") as locks:
             async with locks.lock("a", timeout=0):
                 pass
 
@@ -291,7 +293,7 @@ def test_locks_can_be_closed_after_an_error(run: Runner) -> None:
 
 def test_a_task_that_its_loop_left_behind_frees_its_lock(locks: Locks, name: str) -> None:
     async def hold(inside: asyncio.Event) -> None:
-        async with locks.lock(name):
+        async with locks.lock(name, ttl=600):
             inside.set()
             await asyncio.sleep(60)
 
@@ -306,7 +308,7 @@ def test_a_task_that_its_loop_left_behind_frees_its_lock(locks: Locks, name: str
     loop.close()
     del loop
     gc.collect()
-    with locks.lock(name, timeout=10):  # far less than the ttl
+    with locks.lock(name, timeout=LIMIT):  # far less than the TTL
         pass
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import zipfile
@@ -17,6 +16,7 @@ from typing import Any
 import httpx
 import pytest
 
+from conformance.ports import free_port
 from conftest import eventually, redis_server
 from leasehold_lock._program import find_program
 
@@ -73,11 +73,7 @@ JAEGER_LISTENERS = (
 
 
 def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        servers = [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
-        ]
-        return [f"127.0.0.1:{server.getsockname()[1]}" for server in servers]
+    return [f"127.0.0.1:{free_port()}" for _ in range(count)]
 
 
 def data(url: str, **parameters: str) -> Any:

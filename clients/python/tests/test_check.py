@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,8 +13,11 @@ import pytest
 
 from conformance.controls import CONTROLS, Control, reference
 from conformance.runner import Outcome, Run, run_all, variants
-from conformance.scenes import SCENES
-from conformance.stage import AGENTS, KINDS, TTLS, Program, Variant
+from conformance.scenes import SCENES, Scene
+from conformance.stage import AGENTS, KINDS, TTLS, Program, Stage, Variant
+
+# The first test waits for hundreds of scenes. The runner has its own timeout, which names a scene.
+pytestmark = pytest.mark.timeout(900)
 
 TESTS = Path(__file__).parent
 CHECK = [sys.executable, str(TESTS.parents[1] / "check.py")]
@@ -163,6 +167,18 @@ def test_a_program_that_is_no_driver_fails(code: str, why: str) -> None:
     [outcome] = run_all([run])
     assert outcome.verdict == "FAILED"
     assert why in outcome.why
+
+
+def test_a_scene_that_hangs_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def hang(_stage: Stage) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("conformance.runner.RUN_TIMEOUT", 1.0)
+    run = Run(Scene("hangs", 1, hang, ()), Variant(), reference())
+
+    [outcome] = run_all([run])
+
+    assert outcome == Outcome("FAILED", "the scene did not finish within 1 s")
 
 
 @pytest.mark.long

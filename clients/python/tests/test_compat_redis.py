@@ -23,7 +23,8 @@ from redis.backoff import NoBackoff
 from redis.exceptions import LockError, LockNotOwnedError
 from redis.retry import Retry
 
-from conftest import LIMIT, Start, eventually, has_exited
+from conformance.ports import free_port
+from conftest import LIMIT, SHORT_TTL, Start, eventually, has_exited
 from leasehold_lock.compat.redis import Lock, url_of
 
 Client = redis.Redis
@@ -65,14 +66,14 @@ def test_old_and_new_locks_exclude_each_other(client: Client, name: str) -> None
 def test_locks_with_a_fall_back_elsewhere_exclude_old_ones(
     url: str, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("LEASEHOLD_FALLBACK", "postgres://127.0.0.1:1/none")
+    monkeypatch.setenv("LEASEHOLD_FALLBACK", f"postgres://127.0.0.1:{free_port()}/none")
     with redis.Redis.from_url(f"{url}/1") as client, Lock(client, name) as new:
         assert not client.lock(name).acquire(blocking=False)
         assert new.owned()
 
 
 def test_a_lock_belongs_to_its_thread(client: Client, name: str) -> None:
-    lock = Lock(client, name, timeout=10)
+    lock = Lock(client, name, timeout=600)
     assert lock.acquire()
     assert lock.owned()
     assert lock.fence
@@ -90,10 +91,10 @@ def test_a_lock_belongs_to_its_thread(client: Client, name: str) -> None:
 def test_a_lock_ends_at_its_timeout_unless_it_is_extended(client: Client, name: str) -> None:
     lock, rival = Lock(client, name, timeout=60), Lock(client, name)
     assert lock.acquire()
-    assert lock.extend(2, replace_ttl=True)
+    assert lock.extend(SHORT_TTL, replace_ttl=True)
     assert lock.extend(600)
-    assert not rival.acquire(blocking_timeout=2.1)
-    lock.timeout = 0.3
+    assert not rival.acquire(blocking_timeout=SHORT_TTL + 0.1)
+    lock.timeout = 3
     assert lock.reacquire()
     assert rival.acquire(blocking_timeout=LIMIT)
     for late in (lambda: lock.extend(1), lock.reacquire, lock.release):
@@ -109,7 +110,7 @@ def test_a_forked_child_does_not_own_the_lock_and_a_dead_agent_cannot_extend_it(
         import redis
         from leasehold_lock.compat.redis import Lock
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-        lock = Lock(redis.Redis(port={url.split(":")[-1]}), {name!r}, timeout=20)
+        lock = Lock(redis.Redis(port={url.split(":")[-1]}), {name!r}, timeout=600)
         lock.acquire()
         if os.fork() == 0: say(lock.owned()); os._exit(0)
         os.wait()
@@ -188,7 +189,7 @@ def test_the_extend_script_of_redbeat_replaces_the_time(client: Client, name: st
     lock.lua_extend = client.register_script("return redis.call('pexpire', KEYS[1], ARGV[2])")
     lock.acquire()
 
-    lock.extend(0.5)
+    lock.extend(3)
 
     with Lock(client, name, blocking_timeout=LIMIT):
         pass

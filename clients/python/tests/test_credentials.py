@@ -13,6 +13,7 @@ import redis
 
 import leasehold_lock
 from check import wait_until
+from conformance.ports import free_port
 from conftest import LIMIT, eventually, redis_server
 from leasehold_lock.compat.redis import Lock, url_of
 
@@ -94,8 +95,7 @@ def test_a_written_tls_opt_out_is_honoured_with_a_warning(
     key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout k"
     made = f"openssl req -x509 {key} -out c -subj /CN=other -days 1"
     subprocess.run(made.split(), cwd=tmp_path, check=True, capture_output=True)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_port()
     with redis_server(tmp_path) as (url, _), redis.Redis.from_url(url) as admin:
         files = ("tls-cert-file", str(tmp_path / "c"), "tls-key-file", str(tmp_path / "k"))
         admin.config_set(*files, "tls-auth-clients", "no", "tls-port", port)

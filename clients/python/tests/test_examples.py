@@ -16,6 +16,7 @@ import httpx
 import pytest
 
 from check import wait_until
+from conformance.ports import free_port
 from conftest import LIMIT, eventually
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -77,12 +78,7 @@ def reach(port: int) -> None:
 def servers(tmp_path: Path) -> Iterator[dict[int, subprocess.Popen[bytes]]]:
     """Start three independent Redis servers. Return them by their ports."""
     with ExitStack() as stack:
-        reserved = [stack.enter_context(socket.socket()) for _ in range(3)]
-        for free in reserved:
-            free.bind(("127.0.0.1", 0))
-        ports = [free.getsockname()[1] for free in reserved]
-        for free in reserved:
-            free.close()
+        ports = [free_port() for _ in range(3)]
         servers = {}
         for port in ports:
             options = ["--port", str(port), "--bind", "127.0.0.1", "--save", ""]

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Coroutine
 import pytest
 
 import leasehold_lock
-from conftest import KINDS, LIMIT, Start, eventually, has_exited
+from conftest import KINDS, LIMIT, SHORT_TTL, Start, eventually, has_exited
 from leasehold_lock import AsyncHeld, InvalidRequest, Locks, Lost, Unsupported
 
 HOUR = 3600
@@ -46,21 +46,21 @@ def test_a_detached_lock_outlives_its_block_and_is_resumed(
 
 def test_a_lock_outlives_its_process_and_its_ttl(start: Start, locks: Locks, name: str) -> None:
     child = start(f"""
-        with locks.lock({name!r}, ttl=1) as held:
+        with locks.lock({name!r}, ttl={SHORT_TTL}) as held:
             say(held.detach({HOUR}))
     """)
     ticket = child.line()
     child.says("(end)")
 
-    time.sleep(1.2)
+    time.sleep(SHORT_TTL + 0.2)
 
     assert states(locks, name) == ["detached"]
     assert len(ticket) < 255
 
 
 def test_a_lock_that_is_not_resumed_expires(locks: Locks, name: str) -> None:
-    with locks.lock(name, ttl=1) as held:
-        ticket = held.detach(0.5)
+    with locks.lock(name, ttl=SHORT_TTL) as held:
+        ticket = held.detach(3)
 
     with locks.lock(name, timeout=LIMIT) as later:
         with pytest.raises(Lost), locks.resume(ticket):
@@ -70,7 +70,7 @@ def test_a_lock_that_is_not_resumed_expires(locks: Locks, name: str) -> None:
 
 def test_the_loss_of_a_resumed_lock_cancels_its_task(locks: Locks, name: str) -> None:
     async def main() -> None:
-        async with locks.lock(name, ttl=3) as held:
+        async with locks.lock(name, ttl=SHORT_TTL) as held:
             ticket = await held.detach(HOUR)
         async with locks.resume(ticket):
             await asyncio.to_thread(locks.revoke, name)

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 import leasehold_lock
-from conftest import KINDS, LIMIT, Child, MakeLock, Start, eventually, redis_server
+from conftest import KINDS, LIMIT, SHORT_TTL, Child, MakeLock, Start, eventually, redis_server
 from leasehold_lock import AsyncHeld, Held, Locks, Lost, Unavailable
 
 
@@ -71,7 +71,7 @@ STALE = {
     "acquire": "say(lock.acquire() and lock.owned())",
     "async": "async def main():\n async with lock as held: say(held.left > 0)\nasyncio.run(main())",
     "compat": "import redis\nfrom leasehold_lock.compat.redis import Lock\n"
-    "say(Lock(redis.Redis.from_url(os.environ['LEASEHOLD_URL']), key, timeout=2).acquire())",
+    "say(Lock(redis.Redis.from_url(os.environ['LEASEHOLD_URL']), key, timeout=ttl).acquire())",
 }
 
 
@@ -82,7 +82,8 @@ def test_a_grant_that_expired_unread_opens_no_block(start: Start, url: str, name
     def run(way: str) -> None:
         each = f"{name}:{way}"
         with locks.lock(each):
-            head = f"key = {each!r}; lock = leasehold_lock.connect({url!r}).lock(key, ttl=2)\n"
+            head = f"key = {each!r}\nttl = {SHORT_TTL}\n"
+            head += f"lock = leasehold_lock.connect({url!r}).lock(key, ttl=ttl)\n"
             waiter = start(head + STALE[way])
             eventually(lambda: locks.inspect(each).waiters)
             waiter.kill(signal.SIGSTOP)
@@ -371,7 +372,7 @@ def test_a_killed_agent_loses_the_holds_and_a_waiter_goes_on(
     with locks.lock(name):
         child = start(f"""
             locks.lock("{name}:held", on_lost=lambda error: say(error.reason)).acquire()
-            with locks.lock({name!r}, ttl=2): say("in")
+            with locks.lock({name!r}, ttl={SHORT_TTL}): say("in")
         """)
         eventually(lambda: locks.inspect(name).waiters)
         os.kill(child.agent(), signal.SIGKILL)

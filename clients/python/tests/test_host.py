@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import leasehold_lock
+from conftest import skip_unless_permitted
 from leasehold_lock import _agent
 from leasehold_lock._os import unix
 
@@ -23,6 +24,8 @@ with leasehold_lock.connect("memory:").lock("a") as held:
 
 
 def lock_without(folder: str) -> subprocess.CompletedProcess[str]:
+    skip_unless_permitted("unshare", "--map-root-user", "--mount", "true")
+
     hide = ["sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', folder]
     command = ["unshare", "--map-root-user", "--mount", *hide, sys.executable, "-c", JOB]
     source = Path(leasehold_lock.__file__).parents[1]

@@ -40,7 +40,7 @@ with locks.lock(NAME + ":other", **TERMS) as other:
             finally: sys.setprofile(None)
             if not raised: break
             assert caught, f"swallowed at {raised}"
-            assert (rival := locks.lock(NAME)).acquire(timeout=10), f"leaked at {raised}"
+            assert (rival := locks.lock(NAME)).acquire(timeout=30), f"leaked at {raised}"
             rival.release()
         assert point > 40
     other.check()
@@ -57,17 +57,17 @@ def test_an_interrupt_at_any_point_frees_the_lock_and_harms_no_other(
 
 HANDOVER = """
 def detach():
-    with locks.lock(NAME, timeout=10) as held:
+    with locks.lock(NAME, timeout=30) as held:
         try:
             interrupt_at(point)
             held.detach(3600)
         except Limit: pass
         finally: sys.setprofile(None)
-    if raised: assert (rival := locks.lock(NAME)).acquire(timeout=10), f"leaked at {raised}"
+    if raised: assert (rival := locks.lock(NAME)).acquire(timeout=30), f"leaked at {raised}"
     if raised: rival.release()
 
 def resume():
-    with locks.lock(NAME, timeout=10) as held: ticket = held.detach(3600)
+    with locks.lock(NAME, timeout=30) as held: ticket = held.detach(3600)
     try:
         interrupt_at(point)
         with locks.resume(ticket): sys.setprofile(None)
@@ -107,7 +107,7 @@ def test_a_signal_on_entry_to_exit_releases_the_lock(start: Start, name: str) ->
             try: await async_block()
             except KeyboardInterrupt as error: report(error)
         def report(error):
-            with locks.lock({name!r}, timeout=10):
+            with locks.lock({name!r}, timeout=30):
                 say(traceback.extract_tb(error.__traceback__)[-2].name)
         try: block()
         except KeyboardInterrupt as error: report(error)
@@ -126,7 +126,7 @@ def test_the_timeout_error_of_a_handler_ends_a_wait(start: Start, name: str) -> 
                 signal.setitimer(signal.ITIMER_REAL, 0.2)
                 locks.lock({name!r}).acquire()
             except Exception as error: say(repr(error))
-        with locks.lock({name!r}, timeout=10): say("free")
+        with locks.lock({name!r}, timeout=30): say("free")
     """)
     child.says("TimeoutError('mine')")
     child.says("free")

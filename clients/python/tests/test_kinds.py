@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 
 import pytest
 
 import leasehold_lock
-from conftest import Start
+from conftest import BUSY_TIMEOUT, LIMIT, Start
 from leasehold_lock import Busy, InvalidRequest, Lock, Locks, Lost
 
 
@@ -48,12 +47,12 @@ def test_a_writer_in_a_task_goes_on_as_a_reader(locks: Locks, name: str) -> None
             assert await asyncio.to_thread(is_free, locks.read_lock(name))
             assert not await asyncio.to_thread(is_free, locks.write_lock(name))
             await held.check()
-        async with locks.write_lock(name, timeout=5) as held:
+        async with locks.write_lock(name, timeout=LIMIT) as held:
             # The block ends before the answer. That is no loss.
             downgrade = asyncio.create_task(held.downgrade())
             await asyncio.sleep(0)
         await asyncio.gather(downgrade, return_exceptions=True)
-        async with locks.write_lock(name, timeout=5):
+        async with locks.write_lock(name, timeout=LIMIT):
             pass
 
     asyncio.run(main())
@@ -131,7 +130,7 @@ def test_several_locks_are_taken_together_or_not_at_all(locks: Locks, name: str)
         assert held.token == held.tokens[names[0]]
         assert not any(is_free(locks.lock(each)) for each in names)
     with locks.lock(names[0]):
-        with pytest.raises(Busy), locks.lock_all(names, timeout=0.1):
+        with pytest.raises(Busy), locks.lock_all(names, timeout=BUSY_TIMEOUT):
             pass
         assert is_free(locks.lock(names[1]))
 
@@ -167,8 +166,8 @@ def test_a_task_can_watch_an_election(locks: Locks, name: str) -> None:
     async def main() -> None:
         changes = locks.election(name).watch_async()
         assert await anext(changes) is None
-        async with locks.election(name, timeout=5).lead():
-            assert await asyncio.wait_for(anext(changes), 10) is not None
+        async with locks.election(name, timeout=LIMIT).lead():
+            assert await asyncio.wait_for(anext(changes), LIMIT) is not None
         await changes.aclose()
 
     asyncio.run(main())
@@ -180,7 +179,7 @@ def test_permits_are_free_again_after_their_process_was_killed(
     child = start(f"""
         inside = threading.Semaphore(0)
         def work():
-            with locks.semaphore({name!r}, 4): inside.release(); time.sleep(60)
+            with locks.semaphore({name!r}, 4, ttl=600): inside.release(); time.sleep(60)
         for _ in range(4): threading.Thread(target=work, daemon=True).start()
         for _ in range(4): inside.acquire()
         say("in")
@@ -188,5 +187,5 @@ def test_permits_are_free_again_after_their_process_was_killed(
     """)
     child.says("in")
     child.kill()
-    with locks.semaphore(name, 4, permits=4, timeout=10):
-        assert threading.active_count()
+    with locks.semaphore(name, 4, permits=4, timeout=LIMIT) as held:
+        held.check()

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 import leasehold_lock
-from conftest import Start
+from conformance.ports import free_port
+from conftest import LIMIT, Start
 from leasehold_lock import Busy, InvalidRequest, Lock, Locks, Lost, Unavailable
 
 
@@ -153,7 +154,7 @@ def test_a_reentrant_lock_of_another_kind_is_an_error(locks: Locks, name: str) -
             with pytest.raises(InvalidRequest, match="another kind"), inner:
                 pass
             held.check()
-    with both, locks.lock(f"{name}, other", reentrant=True, timeout=5) as held:
+    with both, locks.lock(f"{name}, other", reentrant=True, timeout=LIMIT) as held:
         assert not held.tokens
 
 
@@ -231,7 +232,7 @@ def test_a_store_that_is_down_is_a_connection_error(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(leasehold_lock._flows, "FIRST_CONTACT_LIMIT", 0.3)
     with (
         pytest.raises(ConnectionError) as caught,
-        leasehold_lock.connect("redis://127.0.0.1:1").lock("a"),
+        leasehold_lock.connect(f"redis://127.0.0.1:{free_port()}").lock("a"),
     ):
         pass
     assert isinstance(caught.value, Unavailable)
@@ -316,7 +317,7 @@ def test_list_shows_the_process_that_holds_the_lock(start: Start, url: str, name
     """)
     token = int(child.line())
     with leasehold_lock.connect(url) as locks:
-        deadline = time.monotonic() + 10  # Redis has the names of clients after a second
+        deadline = time.monotonic() + LIMIT  # Redis has the names of clients after a second
         while not (holder := locks.inspect(name).holders[0]).label:
             assert time.monotonic() < deadline
             time.sleep(0.05)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -17,7 +16,8 @@ import pytest
 
 import leasehold_lock
 from check import wait_until
-from conftest import LIMIT, Start, redis_server
+from conformance.ports import free_port
+from conftest import LIMIT, SHORT_TTL, Start, redis_server, skip_unless_permitted
 from leasehold_lock import Locks, Unavailable
 from leasehold_lock._program import find_program
 
@@ -55,13 +55,16 @@ def start_agent(folder: Path) -> Iterator[StartAgent]:
 @pytest.fixture
 def postgres(folder: Path) -> Iterator[str]:
     """Start a PostgreSQL server."""
-    programs = str(max(Path("/usr/lib/postgresql").glob("*/bin")))
+    installed = list(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+    if not installed:
+        pytest.skip("PostgreSQL is not installed")
+
+    programs = max(installed).parent
     user = "postgres" if os.geteuid() == 0 else None
     if user:
         shutil.chown(folder, user)
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = str(free.getsockname()[1])
+
+    port = str(free_port())
     data = ["-D", str(folder / "data")]
     make = [f"{programs}/initdb", "-A", "trust", "-N", "-U", "postgres", *data]
     subprocess.run(make, user=user, cwd=folder, check=True, stdout=subprocess.DEVNULL)
@@ -84,13 +87,13 @@ def postgres(folder: Path) -> Iterator[str]:
 def test_the_database_serves_once_redis_has_died(postgres: str, tmp_path: Path, name: str) -> None:
     with redis_server(tmp_path) as (url, server):
         locks = leasehold_lock.connect(url, fallback=postgres)
-        with locks.lock(name, ttl=2, timeout=LIMIT) as held:
+        with locks.lock(name, ttl=SHORT_TTL, timeout=LIMIT) as held:
             before = held.token
         server.kill()
         give_up = time.monotonic() + 2 * LIMIT
         while True:
             try:
-                with locks.lock(name, ttl=2, timeout=LIMIT) as held:
+                with locks.lock(name, ttl=SHORT_TTL, timeout=LIMIT) as held:
                     assert held.token > before
                     break
             except Unavailable:
@@ -121,10 +124,15 @@ def test_a_stopped_client_in_another_container_loses_its_lock_by_its_silence(
     start: Start, start_agent: StartAgent, locks: Locks, name: str
 ) -> None:
     """The agent has its own processes, as in a container, and sees none of the others."""
-    path = start_agent(before=("unshare", "--pid", "--fork", "--mount-proc", "--kill-child"))
+    container = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
+    skip_unless_permitted(*container, "true")
+
+    path = start_agent(before=container)
     child = start(
         f"""
-        with locks.lock({name!r}, ttl=0.5), locks.lock({name + ":silent"!r}, ttl=0.5, silence=1):
+        plain = locks.lock({name!r}, ttl={SHORT_TTL})
+        silent = locks.lock("{name}:silent", ttl={SHORT_TTL}, silence={SHORT_TTL + 1})
+        with plain, silent:
             say("in")
             time.sleep(60)
         """,

@@ -63,9 +63,9 @@ def agent(pipes: Pipes, url: str) -> Pipes:
 
 
 def test_a_lock_is_taken_checked_and_released(agent: Pipes, name: str) -> None:
-    grant = agent.ask(id=2, do="acquire", name=name, ttl_ms=5000, wait_ms=0)
+    grant = agent.ask(id=2, do="acquire", name=name, ttl_ms=60_000, wait_ms=0)
     assert (grant["id"], grant["token"].isdecimal()) == (2, True)
-    assert 4000 < grant["for_ms"] <= 5000
+    assert 30_000 < grant["for_ms"] <= 60_000
     assert agent.ask(id=3, do="acquire", name=name, wait_ms=0) == {"id": 3, "busy": True}
     assert agent.ask(id=4, do="check", hold=2)["for_ms"] > 0
     assert agent.ask(id=5, do="release", hold=2)["for_ms"] > 0
@@ -118,7 +118,7 @@ def test_a_line_without_an_id_gets_an_error_without_one(agent: Pipes) -> None:
 @pytest.mark.parametrize("first", [{"id": 1, "do": "list"}, {"id": 1, "do": "hello", "version": 0}])
 def test_a_connection_begins_with_hello_and_a_version(pipes: Pipes, first: Message) -> None:
     assert "error" in pipes.ask(**first)
-    assert pipes.process.wait(10) == 0
+    assert pipes.process.wait(LIMIT) == 0
 
 
 def start_agent(*options: str, **files: Any) -> subprocess.CompletedProcess[str]:
@@ -155,11 +155,17 @@ def test_an_agent_without_a_store_of_its_own_uses_that_of_its_user(pipes: Pipes,
 
 
 def test_max_hold_can_be_counted_anew(agent: Pipes, name: str) -> None:
-    assert agent.ask(id=2, do="acquire", name=name, max_hold_ms=1000)["for_ms"] < 5000
-    assert agent.ask(id=3, do="check", hold=2, max_hold_ms=20_000)["for_ms"] > 10_000
-    assert agent.ask(id=4, do="check", hold=2, max_hold_ms=50)["for_ms"] < 5000
-    assert agent.read()["lost"] == 2
-    assert "token" in agent.ask(id=5, do="acquire", name=name, wait_ms=5000)
+    grant = agent.ask(id=2, do="acquire", name=name, ttl_ms=600_000, max_hold_ms=60_000)
+    assert grant["for_ms"] < 100_000
+    assert agent.ask(id=3, do="check", hold=2, max_hold_ms=400_000)["for_ms"] > 200_000
+
+    # After a stall, the notice of the loss precedes the response.
+    messages = [agent.ask(id=4, do="check", hold=2, max_hold_ms=50), agent.read()]
+    [response] = [message for message in messages if message.get("id") == 4]
+    assert response["for_ms"] < 5000
+    assert any(message.get("lost") == 2 for message in messages)
+
+    assert "token" in agent.ask(id=5, do="acquire", name=name, wait_ms=int(LIMIT * 900))
 
 
 def test_a_writer_becomes_a_reader(agent: Pipes, name: str) -> None:

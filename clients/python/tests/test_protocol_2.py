@@ -16,6 +16,7 @@ import pytest
 from test_protocol import Message, Pipes
 
 from check import wait_until
+from conformance.ports import free_port
 from conftest import LIMIT, Start
 
 
@@ -38,9 +39,7 @@ def two(url: str) -> Iterator[Pipes]:
 @pytest.fixture
 def port() -> int:
     """Return a port that refuses connections until a server is started on it."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
+    return free_port()
 
 
 @contextmanager

@@ -24,7 +24,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from prometheus_client import REGISTRY, generate_latest
 
 import leasehold_lock
-from conftest import LIMIT, eventually
+from conftest import BUSY_TIMEOUT, LIMIT, SHORT_TTL, eventually
 from leasehold_lock import Attempt, Busy, InvalidRequest, LockListener, Locks, Lost
 from leasehold_lock.compat.redis import Lock as RedisLock
 from leasehold_lock.opentelemetry import LeaseholdInstrumentor
@@ -327,12 +327,12 @@ def test_a_grant_that_expires_while_a_listener_blocks_is_requested_again(
 def test_no_block_begins_if_its_lock_is_lost_while_a_listener_blocks(
     backend: Backend, locks: Locks, name: str, listener: Any, event: str
 ) -> None:
-    with locks.lock(name, ttl=1) as held:
+    with locks.lock(name, ttl=SHORT_TTL) as held:
         ticket = held.detach(60)
 
     def block(_attempt: Attempt) -> None:
         locks.revoke(name)
-        time.sleep(1)  # until the lease has expired
+        time.sleep(SHORT_TTL)  # until the lease has expired
 
     setattr(listener, event, block)
     with pytest.raises(Lost), locks.resume(ticket):
@@ -366,7 +366,7 @@ def test_a_listener_that_blocks_at_a_loss_delays_no_other_loss(
     async def main() -> None:
         async with AsyncExitStack() as stack:
             for each in names:
-                lock = locks.lock(each, ttl=2, on_lost=on_lost)
+                lock = locks.lock(each, ttl=SHORT_TTL, on_lost=on_lost)
                 await lock.acquire_async()
                 stack.push_async_callback(lock.release_async)
             await asyncio.to_thread(revoke_all)
@@ -374,7 +374,7 @@ def test_a_listener_that_blocks_at_a_loss_delays_no_other_loss(
     with pytest.raises(Lost), ExitStack() as stack:
         if style == "with":
             for each in names:
-                stack.enter_context(locks.lock(each, ttl=2, on_lost=on_lost))
+                stack.enter_context(locks.lock(each, ttl=SHORT_TTL, on_lost=on_lost))
             revoke_all()
         else:
             asyncio.run(main())
@@ -394,7 +394,7 @@ def test_a_listener_that_blocks_leaves_the_event_loop_free_to_report_a_loss(
         waits.append(is_lost.wait(LIMIT))
 
     async def main() -> None:
-        outer = locks.lock(name, ttl=2, on_lost=is_lost.set)
+        outer = locks.lock(name, ttl=SHORT_TTL, on_lost=is_lost.set)
         await outer.acquire_async()
         setattr(listener, event, block)
         inner = locks.lock(name if event == "on_failed" else f"{name}:inner", timeout=0)
@@ -436,13 +436,13 @@ def test_a_cancellation_while_a_listener_blocks_keeps_the_order_of_events(
     eventually(lambda: seen == ["granted", "released"])
 
 
-@pytest.mark.parametrize("timeout", [0, 0.3])
+@pytest.mark.parametrize("timeout", [0, BUSY_TIMEOUT])
 def test_a_grant_that_expires_in_a_listener_is_not_requested_after_the_timeout(
     backend: Backend, locks: Locks, name: str, listener: Any, timeout: float
 ) -> None:
     with locks.lock(name):
         pass  # starts the agent
-    listener.on_acquired = lambda _attempt: time.sleep(0.4)
+    listener.on_acquired = lambda _attempt: time.sleep(timeout + 0.4)
 
     with pytest.raises(Lost), locks.lock(name, max_hold=0.3, timeout=timeout):
         pytest.fail("the block has begun")

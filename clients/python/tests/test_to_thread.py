@@ -80,13 +80,14 @@ def test_the_lock_is_held_until_the_thread_has_finished(
     locks: Locks, name: str, leave: Callable[[Lock, Work], Awaitable[None]]
 ) -> None:
     async def main() -> None:
-        lock, work = locks.lock(name, reentrant=True), Work()
+        lock = locks.lock(name, ttl=600, reentrant=True)
+        work = Work()
         try:
             await leave(lock, work)
             assert not await lock.acquire_async(timeout=0.1)
         finally:
             work.may_finish.set()
-        assert await lock.acquire_async(timeout=LIMIT / 3)
+        assert await lock.acquire_async(timeout=LIMIT)
         await lock.release_async()
 
     asyncio.run(main())

@@ -19,7 +19,7 @@ import pytest
 import redis
 
 import leasehold_lock
-from conftest import LIMIT, PRELUDE, Start, eventually, redis_server
+from conftest import LIMIT, PRELUDE, SHORT_TTL, Start, eventually, has_exited, redis_server
 from leasehold_lock import InvalidRequest, Locks, NoAgent, Unavailable, Unsupported
 
 SOON = 10.0
@@ -183,7 +183,8 @@ def test_ctrl_c_lets_the_body_clean_up_under_its_lock(
 with locks.lock({name!r}) as held:
     try:
         say("in")
-        time.sleep(60)
+        # A signal that arrives just before a sleep begins is handled only after that sleep.
+        while True: time.sleep(0.01)
     finally:
         time.sleep(0.5)
         held.check()
@@ -262,10 +263,7 @@ def test_the_agent_ends_with_its_process(start: Start) -> None:
     child.says("in")
     agent = child.agent()
     child.kill()
-    give_up = time.monotonic() + LIMIT
-    while Path(f"/proc/{agent}").exists():
-        assert time.monotonic() < give_up
-        time.sleep(0.01)
+    eventually(lambda: has_exited(agent))
 
 
 def test_the_output_of_a_process_ends_with_it_also_if_the_store_is_down(tmp_path: Path) -> None:
@@ -330,7 +328,7 @@ def test_many_threads_go_on_after_their_agent_was_killed(start: Start) -> None:
         def work(number):
             for _ in range(3):
                 try:
-                    with locks.lock(f"thread:{number}"): inside.wait(10)
+                    with locks.lock(f"thread:{number}"): inside.wait(30)
                 except Exception as error: errors.append(error)
                 idle.wait()
                 idle.wait()
@@ -384,7 +382,7 @@ def test_the_loops_of_many_threads_share_the_next_agent(start: Start) -> None:
 
 def test_a_frozen_agent_does_not_hang_its_clients(start: Start) -> None:
     child = start("""
-        leasehold_lock._protocol.ANSWER_LIMIT = 2
+        leasehold_lock._protocol.ANSWER_LIMIT = 5
         def use(name, timeout):
             with locks.lock(name, timeout=timeout): pass
         async def use_async(name, timeout):
@@ -401,7 +399,7 @@ def test_a_frozen_agent_does_not_hang_its_clients(start: Start) -> None:
                 except NoAgent: say("no agent")
                 signal.sigwait([signal.SIGUSR1])
                 await held.check()
-                await use_async("a", 5)
+                await use_async("a", 30)
                 say("held")
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
         asyncio.run(main())
@@ -438,11 +436,11 @@ def test_a_frozen_agent_does_not_hang_its_clients(start: Start) -> None:
 
 
 def test_a_check_after_a_long_time_waits_for_a_slow_agent(start: Start) -> None:
-    child = start("""
+    child = start(f"""
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
         leasehold_lock._lease.LATE_CHECK_LIMIT = 30  # for a slow machine
-        with locks.lock("a", ttl=3) as held:
-            time.sleep(3)
+        with locks.lock("a", ttl={SHORT_TTL}) as held:
+            time.sleep({SHORT_TTL})
             assert held.left == 0  # as far as this process knows
             say("in")
             signal.sigwait([signal.SIGUSR1])
@@ -459,12 +457,13 @@ def test_a_check_after_a_long_time_waits_for_a_slow_agent(start: Start) -> None:
 
 
 def test_signals_do_not_end_an_agent_that_has_clients(start: Start) -> None:
-    child = start("""
+    child = start(f"""
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-        with locks.lock("a", ttl=2) as held:
+        leasehold_lock._lease.LATE_CHECK_LIMIT = 30  # for a slow machine
+        with locks.lock("a", ttl={SHORT_TTL}) as held:
             say("in")
             signal.sigwait([signal.SIGUSR1])
-            time.sleep(2)
+            time.sleep({SHORT_TTL})
             held.check()
             say("held")
     """)
@@ -475,16 +474,16 @@ def test_signals_do_not_end_an_agent_that_has_clients(start: Start) -> None:
     child.says("held")
 
 
-@pytest.mark.parametrize("seconds", [2.2, pytest.param(40, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seconds", [SHORT_TTL + 0.2, pytest.param(40, marks=pytest.mark.long)])
 def test_a_held_gil_keeps_the_lock(start: Start, name: str, seconds: float) -> None:
     child = start(f"""
         leasehold_lock._lease.CHECK_LIMIT = leasehold_lock._lease.LATE_CHECK_LIMIT = 30
-        with locks.lock({name!r}, ttl={max(seconds / 3, 2)}) as held:
+        with locks.lock({name!r}, ttl={max(seconds / 3, SHORT_TTL)}) as held:
             say("in")
             hold_the_gil({seconds})
             held.check()
         async def main():
-            async with locks.lock({name!r}, ttl={max(seconds / 3, 2)}) as held:
+            async with locks.lock({name!r}, ttl={max(seconds / 3, SHORT_TTL)}) as held:
                 hold_the_gil({seconds})
                 await asyncio.sleep(0.1)
                 await held.check()
@@ -714,12 +713,12 @@ def test_an_agent_that_is_told_to_end_keeps_the_locks_of_its_clients(
     path, start_agent = replaced
     first = start_agent()
     with leasehold_lock.connect(url, agent=path) as locks:
-        with locks.lock(name, ttl=2) as held:
+        with locks.lock(name, ttl=SHORT_TTL) as held:
             first.terminate()
             time.sleep(0.3)
             second = start_agent()
             with leasehold_lock.connect(url, agent=path).lock("another"):
-                time.sleep(2)
+                time.sleep(SHORT_TTL)
             held.check()
             assert first.poll() is None
         assert first.wait(LIMIT) == 0

@@ -5,7 +5,6 @@ from __future__ import annotations
 import multiprocessing
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -18,6 +17,7 @@ import pytest
 
 import leasehold_lock
 from check import wait_until
+from conformance.ports import free_port
 from conftest import LIMIT
 from leasehold_lock import Locks
 
@@ -38,9 +38,7 @@ SERVERS = {
 @pytest.fixture(params=SERVERS.values(), ids=list(SERVERS))
 def service(request: pytest.FixtureRequest, url: str, tmp_path: Path) -> Iterator[str]:
     """Start a web server with the service of `wsgi.py`. Return its address."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        address = "{}:{}".format(*free.getsockname())
+    address = f"127.0.0.1:{free_port()}"
     program, *options = request.param.format(address).split()
     path = os.pathsep.join([os.environ["PYTHONPATH"], str(Path(__file__).parent)])
     server = subprocess.Popen(
