@@ -3,11 +3,19 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, InvalidRequestError, LostError, UnsupportedError } from "leasehold-lock";
-import { fakeAgent, isRunning, lossOf, runAlone, startRedis, trackedAgents } from "./support.mjs";
+import {
+  connected,
+  fakeAgent,
+  isRunning,
+  lossOf,
+  runAlone,
+  startRedis,
+  trackedAgents,
+} from "./support.mjs";
 
 const { url } = await startRedis();
-const locks = connect(url);
-const rival = connect(url, { label: "rival" });
+const locks = await connected(connect(url));
+const rival = await connected(connect(url, { label: "rival" }));
 
 test("a lock outlives the process that detached it, and another one releases it", async () => {
   const output = await runAlone(async ({ connect }, url) => {

@@ -9,7 +9,7 @@ import Redis from "ioredis";
 import { connect } from "leasehold-lock";
 import Redlock5 from "redlock";
 import Redlock4 from "redlock4";
-import { PACKAGE, runModule, startRedis } from "./support.mjs";
+import { connected, PACKAGE, runModule, startRedis } from "./support.mjs";
 
 const { url } = await startRedis();
 
@@ -57,7 +57,7 @@ for (const [version, Redlock] of [
       const redis = new Redis(url, { keyPrefix });
       t.after(() => redis.disconnect());
       const redlock = new Redlock([redis], { retryCount: 0 });
-      const locks = connect(`${url}?prefix=${keyPrefix}`);
+      const locks = await connected(connect(`${url}?prefix=${keyPrefix}`));
       const release = (lock) => (version === 4 ? lock.unlock() : lock.release());
       const names = [`a${version}`, `b${version}`];
 

@@ -7,11 +7,20 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setImmediate as yieldTurn, setTimeout as sleep } from "node:timers/promises";
 import { BusyError, connect, InvalidRequestError, LostError } from "leasehold-lock";
-import { fakeAgent, lossOf, newFolder, queued, runAlone, startRedis, until } from "./support.mjs";
+import {
+  connected,
+  fakeAgent,
+  lossOf,
+  newFolder,
+  queued,
+  runAlone,
+  startRedis,
+  until,
+} from "./support.mjs";
 
 const { url } = await startRedis();
 const locks = connect(url, { label: "ours" });
-const rival = connect(url, { label: "rival" });
+const rival = await connected(connect(url, { label: "rival" }));
 
 async function isFree(lock) {
   const held = await lock.tryAcquire();
@@ -65,7 +74,7 @@ test("a busy lock gives BusyError after the timeout, or null from tryAcquire", a
   const held = await rival.acquire("busy");
 
   await assert.rejects(locks.acquire("busy", { timeout: 0 }), BusyError);
-  await assert.rejects(locks.using("busy", { timeout: 2000.5 }, assert.fail), { lock: "busy" });
+  await assert.rejects(locks.using("busy", { timeout: 3000.5 }, assert.fail), { lock: "busy" });
   assert.equal(await locks.lock("busy", { timeout: Infinity }).tryAcquire(), null);
   const patient = locks.tryAcquire("busy", { timeout: 60_000 });
   await queued(rival, "busy");

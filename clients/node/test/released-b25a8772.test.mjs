@@ -10,14 +10,23 @@ import { hostname } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import * as leasehold from "leasehold-lock";
-import { lossOf, newFolder, PROGRAM, queued, start, startRedis, until } from "./support.mjs";
+import {
+  connected,
+  lossOf,
+  newFolder,
+  PROGRAM,
+  queued,
+  start,
+  startRedis,
+  until,
+} from "./support.mjs";
 
 const { connect, BusyError, LockError, LostError, NoAgentError, UnavailableError } = leasehold;
 const HOUR = 3_600_000;
 
 const url = `sqlite:${newFolder()}/locks.db`;
 const locks = connect(url, { label: "ours", fallback: "none", program: PROGRAM });
-const rival = connect(url, { label: "rival" });
+const rival = await connected(connect(url, { label: "rival" }));
 
 async function isFree(lock) {
   const held = await lock.tryAcquire({ timeout: 0 });

@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import fs from "node:fs";
 import { createServer } from "node:net";
@@ -52,28 +54,62 @@ export async function lossOf({ signal }) {
   return signal.reason;
 }
 
+const MAX_RESERVED_PORTS = 200;
+const reservations = [];
+
+/**
+ * Returns a loopback port that is free, and that no other test will take.
+ *
+ * The port lies below the ephemeral range. A UDP socket with the same number reserves it, even while
+ * its server is stopped. The tests in all languages follow this convention: see `free_port` in
+ * `crates/leasehold-testkit`.
+ */
 export async function freePort() {
-  const probe = createServer().listen(0, "127.0.0.1");
-  await once(probe, "listening");
-  const { port } = probe.address();
-  await once(probe.close(), "close");
+  let port;
+  do port = randomInt(12_000, 32_000);
+  while (!(await reserve(port)));
+
+  if (reservations.length > MAX_RESERVED_PORTS) reservations.shift().close();
   return port;
 }
 
-/** Returns a Redis server on a free port. It stays reserved only while the server runs. */
-export async function startRedis() {
-  for (let attempt = 0; attempt < 5; attempt++) {
-    const port = await freePort();
-    // Redis opens its Unix socket after its port, so the socket shows that the port is its own.
-    const folder = newFolder();
-    const ready = join(folder, "ready");
-    const args = ["--port", port, "--bind", "127.0.0.1", "--unixsocket", ready, "--save", ""];
-    const server = start("redis-server", args, { cwd: folder, stdio: "ignore" });
-    server.unref();
-    await until(() => server.exitCode !== null || fs.existsSync(ready));
-    if (server.exitCode === null) return { port, url: `redis://127.0.0.1:${port}`, server };
+async function reserve(port) {
+  const reservation = createSocket("udp4").unref();
+  try {
+    await once(reservation.bind(port, "127.0.0.1"), "listening");
+    const probe = createServer().listen(port, "127.0.0.1");
+    await once(probe, "listening");
+    await once(probe.close(), "close");
+  } catch (error) {
+    reservation.close();
+    if (error.code === "EADDRINUSE") return false;
+    throw error;
   }
-  throw new Error("server did not start: redis-server");
+
+  reservations.push(reservation);
+  return true;
+}
+
+/** Returns a Redis server on a free port. */
+export async function startRedis() {
+  const port = await freePort();
+  const folder = newFolder();
+
+  // Redis opens its Unix socket after its port, so the socket shows that the port is its own.
+  const ready = join(folder, "ready");
+  const args = ["--port", port, "--bind", "127.0.0.1", "--unixsocket", ready, "--save", ""];
+  const server = start("redis-server", args, { cwd: folder, stdio: "ignore" });
+  server.unref();
+
+  await until(() => server.exitCode !== null || fs.existsSync(ready));
+  if (server.exitCode !== null) throw new Error("server did not start: redis-server");
+  return { port, url: `redis://127.0.0.1:${port}`, server };
+}
+
+/** Returns a client once it has reached its store. A non-blocking acquire allows only 2 s for that. */
+export async function connected(locks) {
+  await locks.using("connected", { timeout: 60_000 }, () => {});
+  return locks;
 }
 
 /** Writes a shell script, and returns its path. */

@@ -233,15 +233,15 @@ test("each abort that is due precedes the listener, and the work after a blocked
   const seen = [];
   const { locks, values } = slowBackend("onEnded", () => {
     seen.push(signals[0].aborted, signals[1].aborted);
-    block(1000);
+    block(2000);
     queueMicrotask(() => seen.push(signals[2].aborted));
   });
   const holds = await Promise.all(
-    [500, 500, 1500].map((maxHold, index) => locks.acquire(`due:${index}`, { maxHold })),
+    [3000, 3000, 5000].map((maxHold, index) => locks.acquire(`due:${index}`, { maxHold })),
   );
   signals.push(...holds.map((held) => held.signal));
 
-  block(600);
+  block(3100);
   for (const held of holds) await assert.rejects(held.release(), LostError);
 
   assert.deepEqual(seen, [true, true, true]);
@@ -260,10 +260,10 @@ test("no work starts on a lock that expires while `aroundWork` blocks", async ()
 });
 
 test("`resume` rejects if its lock is lost while a listener blocks", async () => {
-  const ticket = await (await connect(url).acquire("slow:resumed", { ttl: 1000 })).detach(60_000);
+  const ticket = await (await connect(url).acquire("slow:resumed", { ttl: 5000 })).detach(60_000);
   const { locks, values } = slowBackend("onAcquired", () => {
     execFileSync("redis-cli", ["-u", url, "flushall"]);
-    block(1000); // until the lease has expired
+    block(5000); // until the lease has expired
   });
 
   await assert.rejects(locks.resume(ticket), LostError);

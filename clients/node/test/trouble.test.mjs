@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { connect, NoAgentError } from "leasehold-lock";
 import {
+  connected,
   fakeAgent,
   freeze,
   isRunning,
@@ -26,7 +27,7 @@ import {
 } from "./support.mjs";
 
 const { url, port } = await startRedis();
-const rival = connect(url);
+const rival = await connected(connect(url));
 
 const failing = script("echo 'unknown command' >&2; exit 2");
 const babbling = await fakeAgent((_, socket) => void socket.write("Welcome!\n"));

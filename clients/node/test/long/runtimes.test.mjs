@@ -30,8 +30,8 @@ function write(project, name, text) {
 
 const SCRIPT = `import { connect } from "leasehold-lock";
   const locks = connect("${url}");
-  await locks.using("computed", { ttl: 3000 }, (lock) => {
-    for (const end = Date.now() + 7000; Date.now() < end; ) lock.check();
+  await locks.using("computed", { ttl: 6000 }, (lock) => {
+    for (const end = Date.now() + 14_000; Date.now() < end; ) lock.check();
   });
   await locks.acquire("forgotten", { ttl: 3_600_000 });
   console.log("finished");`;
