@@ -121,8 +121,8 @@ func TestMaxHoldEndsTheHold(t *testing.T) {
 
 func TestSilenceFreesOnlyAHoldThatStandsStill(t *testing.T) {
 	ctx, client, rival := twoClients(t)
-	hold := granted(t)(client.Lock(ctx, "a", leasehold.WithTTL(3*time.Second), leasehold.WithSilence(time.Millisecond)))
-	time.Sleep(4 * time.Second)
+	hold := granted(t)(client.Lock(ctx, "a", leasehold.WithTTL(6*time.Second), leasehold.WithSilence(time.Millisecond)))
+	time.Sleep(7 * time.Second)
 	wantError(t, hold.Check(), nil)
 
 	resume := hold.StandStill()

@@ -2,11 +2,14 @@
 package dev
 
 import (
+	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
+	"runtime/debug"
 	"strings"
 	"testing"
+	"time"
 
 	leasehold "github.com/OWNER/leasehold/clients/go"
 	"github.com/OWNER/leasehold/clients/go/internal/testkit"
@@ -46,9 +49,23 @@ func read(t *testing.T, path string) string {
 
 func connect(t *testing.T, url string, opts ...leasehold.ClientOption) *leasehold.Client {
 	t.Helper()
+	panicIfHung(t)
+
 	client, err := leasehold.Connect(url, opts...)
 	ok(t, err)
 	t.Cleanup(func() { client.Close() })
 	testkit.Until(t, "the store answers", func() bool { return client.Ping(t.Context()) == nil })
 	return client
+}
+
+const testTimeout = 4 * time.Minute
+
+// panicIfHung names a test that hangs. The -timeout of go test applies to all tests together, and in
+// this package it must leave time for the compiler and the conformance suite.
+func panicIfHung(t *testing.T) {
+	timer := time.AfterFunc(testTimeout, func() {
+		debug.SetTraceback("all")
+		panic(fmt.Sprintf("%s did not finish within %v", t.Name(), testTimeout))
+	})
+	t.Cleanup(func() { timer.Stop() })
 }

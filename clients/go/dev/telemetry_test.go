@@ -235,6 +235,9 @@ func TestACancellationEndsTheSpanOfAWait(t *testing.T) {
 	b.wantMetrics(map[string]float64{"waiting": 0, "hold_seconds": 1})
 }
 
+// shortTTL is for a lease that a test must both keep and outlast. It survives a stall of 2 s.
+const shortTTL = 5 * time.Second
+
 // A slowProcessor blocks at the end of the next span, as a synchronous exporter may.
 type slowProcessor struct {
 	tracetest.SpanRecorder
@@ -255,11 +258,11 @@ func TestAGrantThatIsLostWhileTheListenerBlocksDoesNotReachTheCaller(t *testing.
 	revoke := func() {
 		_, err := b.Revoke(ctx, "order")
 		ok(t, err)
-		time.Sleep(time.Second) // until the lease has expired
+		time.Sleep(shortTTL) // until the lease has expired
 	}
 
 	slow.blockOnce(revoke)
-	hold, err := b.Lock(ctx, "order", leasehold.WithTTL(time.Second))
+	hold, err := b.Lock(ctx, "order", leasehold.WithTTL(shortTTL))
 	ok(t, err)
 	ticket, err := hold.Detach(ctx, time.Minute)
 	ok(t, err)
@@ -288,9 +291,9 @@ func TestAGrantThatExpiresInTheListenerIsNotRequestedAfterTheTimeout(t *testing.
 func TestAListenerThatBlocksAtALossDelaysNoOtherLoss(t *testing.T) {
 	slow := &slowProcessor{}
 	b := newBackend(t, metric.NewManualReader(), slow)
-	first, err := b.Lock(t.Context(), "first", leasehold.WithTTL(2*time.Second))
+	first, err := b.Lock(t.Context(), "first", leasehold.WithTTL(shortTTL))
 	ok(t, err)
-	second, err := b.Lock(t.Context(), "second", leasehold.WithTTL(2*time.Second))
+	second, err := b.Lock(t.Context(), "second", leasehold.WithTTL(shortTTL))
 	ok(t, err)
 
 	slow.blockOnce(func() {

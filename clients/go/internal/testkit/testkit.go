@@ -68,21 +68,8 @@ func NewRedis(t testing.TB) *Redis {
 }
 
 // StartRedis starts redis-server from the PATH on a free port.
-func StartRedis() (server *Redis, err error) {
-	for range 5 { // another process may take the port before the server does
-		var free net.Listener
-		if free, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
-			break
-		}
-		free.Close()
-		if server, err = startRedisAt(free.Addr().(*net.TCPAddr)); err == nil {
-			return server, nil
-		}
-	}
-	return nil, fmt.Errorf("server did not start: %w", err)
-}
-
-func startRedisAt(addr *net.TCPAddr) (*Redis, error) {
+func StartRedis() (*Redis, error) {
+	addr := net.TCPAddr{IP: loopback, Port: FreePort()}
 	dir, err := os.MkdirTemp("", "leasehold-")
 	if err != nil {
 		return nil, err
@@ -93,7 +80,7 @@ func startRedisAt(addr *net.TCPAddr) (*Redis, error) {
 		"--unixsocket", socket, "--save", "", "--dir", dir)
 	kill, err := StartServer(cmd, socket)
 	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(dir))
+		return nil, fmt.Errorf("server did not start: %w", errors.Join(err, os.RemoveAll(dir)))
 	}
 	return &Redis{addr.String(), func() { kill(); os.RemoveAll(dir) }}, nil
 }
