@@ -37,16 +37,16 @@ final class Binary {
 
   private Binary() {}
 
-  static Process start(@Nullable Path program) throws IOException {
+  static ProcessTransport start(@Nullable Path program) throws IOException {
     if (program != null) {
-      return run(program.toString());
+      return new ProcessTransport(run(program.toString()));
     }
     URL packed = find();
     if (packed != null) {
       return unpackAndRun(packed);
     }
     try {
-      return run("leasehold");
+      return new ProcessTransport(run("leasehold"));
     } catch (IOException e) {
       throw new IOException(
           "there is no leasehold binary for "
@@ -89,7 +89,7 @@ final class Binary {
     }
   }
 
-  private static synchronized Process unpackAndRun(URL packed) throws IOException {
+  private static synchronized ProcessTransport unpackAndRun(URL packed) throws IOException {
     String chosen = System.getProperty("leasehold.tmpdir");
     List<String> places = chosen != null ? List.of(chosen) : defaultPlaces();
     List<String> failures = new ArrayList<>();
@@ -113,34 +113,40 @@ final class Binary {
         : List.of(System.getProperty("java.io.tmpdir"), "/dev/shm");
   }
 
-  private static Process unpackAndRun(URL packed, Path place) throws IOException {
+  private static ProcessTransport unpackAndRun(URL packed, Path place) throws IOException {
     if (Windows.IS_CURRENT) {
-      return run(Windows.unpack(packed, place).toString());
+      return new ProcessTransport(run(Windows.unpack(packed, place).toString()));
     }
+
     // A new name with mode 700, so that no other user can plant or replace the file.
-    Path directory = Files.createTempDirectory(place, "leasehold-");
-    Path file = directory.resolve("leasehold");
+    UnpackedBinary binary = new UnpackedBinary(Files.createTempDirectory(place, "leasehold-"));
     try {
-      if (shared != null) {
-        try {
-          return run(Files.createSymbolicLink(file, shared.path).toString());
-        } catch (IOException e) {
-          // A sandbox may forbid the way through /proc.
-          Files.deleteIfExists(file);
-        }
-      }
-      try (InputStream bytes = open(packed)) {
-        Files.copy(bytes, file);
-      }
-      Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("r-x------"));
-      Process agent = runNewFile(file);
-      share(file);
-      return agent;
-    } finally {
-      // The agent runs on without its file, so even kill -9 leaves nothing behind.
-      file.toFile().delete();
-      directory.toFile().delete();
+      return new ProcessTransport(createAndRun(packed, binary.file()), binary);
+    } catch (IOException | RuntimeException | Error e) {
+      binary.delete();
+      throw e;
     }
+  }
+
+  /** Creates {@code file} as a link to the shared copy or as a new copy, and runs it. */
+  private static Process createAndRun(URL packed, Path file) throws IOException {
+    if (shared != null) {
+      try {
+        return run(Files.createSymbolicLink(file, shared.path).toString());
+      } catch (IOException e) {
+        // A sandbox may forbid the way through /proc.
+        Files.deleteIfExists(file);
+      }
+    }
+
+    try (InputStream bytes = open(packed)) {
+      Files.copy(bytes, file);
+    }
+    Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("r-x------"));
+
+    Process agent = runNewFile(file);
+    share(file);
+    return agent;
   }
 
   /** Opens the binary past the JDK's cache of jars, which would outlive a web application. */

@@ -57,7 +57,7 @@ final class MemoryAgent {
     synchronized (RUNNING) {
       MemoryAgent agent = RUNNING.get(key);
       if (agent == null) {
-        agent = new MemoryAgent(key, new ProcessTransport(Binary.start(program)));
+        agent = new MemoryAgent(key, Binary.start(program));
         agent.start(hello);
         RUNNING.put(key, agent);
       }
@@ -109,11 +109,13 @@ final class MemoryAgent {
   private void runReader() {
     try (BufferedReader lines = process.agent().inputReader(UTF_8)) {
       for (String line; (line = lines.readLine()) != null; ) {
+        process.deleteBinary();
         route(line);
       }
     } catch (Throwable e) {
       process.kill();
     } finally {
+      process.deleteBinary();
       synchronized (RUNNING) {
         RUNNING.remove(key, this);
       }

@@ -2,12 +2,27 @@ package dev.leasehold;
 
 import java.io.IOException;
 import java.util.concurrent.TimeUnit;
+import org.jspecify.annotations.Nullable;
 
-/** The standard input and output of an agent that this process has started. */
-record ProcessTransport(Process agent) implements Transport {
+/**
+ * The standard input and output of an agent that this process has started.
+ *
+ * <p>If the agent starts from an unpacked binary, that file stays until the agent has responded or
+ * is no longer needed. macOS inspects a new executable by its path after the process has been
+ * created, and may kill the process if the file is gone.
+ */
+record ProcessTransport(Process agent, @Nullable UnpackedBinary binary) implements Transport {
+  ProcessTransport(Process agent) {
+    this(agent, null);
+  }
+
   @Override
   public int read(byte[] buffer, int offset) throws IOException {
-    return agent.getInputStream().read(buffer, offset, buffer.length - offset);
+    try {
+      return agent.getInputStream().read(buffer, offset, buffer.length - offset);
+    } finally {
+      deleteBinary();
+    }
   }
 
   @Override
@@ -18,6 +33,8 @@ record ProcessTransport(Process agent) implements Transport {
 
   @Override
   public void close() {
+    deleteBinary();
+
     try {
       agent.getOutputStream().close();
     } catch (IOException e) {
@@ -28,6 +45,14 @@ record ProcessTransport(Process agent) implements Transport {
   @Override
   public void kill() {
     agent.toHandle().destroyForcibly();
+    deleteBinary();
+  }
+
+  /** The agent runs on without its file, so even kill -9 leaves nothing behind. */
+  void deleteBinary() {
+    if (binary != null) {
+      binary.delete();
+    }
   }
 
   @Override

@@ -23,7 +23,7 @@ record Settings(
     }
     try {
       return memoryHello == null
-          ? new ProcessTransport(Binary.start(program))
+          ? Binary.start(program)
           : MemoryAgent.connect(program, memoryHello, idRange);
     } catch (IOException e) {
       throw new IOException("the agent cannot be started: " + e.getMessage(), e);

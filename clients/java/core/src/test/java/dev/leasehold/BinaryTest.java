@@ -1,11 +1,13 @@
 package dev.leasehold;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.jar.Attributes;
 import java.util.jar.JarEntry;
@@ -22,6 +24,10 @@ class BinaryTest extends Fixture {
   @TempDir Path directory;
 
   private Path jar() throws IOException {
+    return jarWith(PROGRAM);
+  }
+
+  private Path jarWith(Path binary) throws IOException {
     Path jar = directory.resolve("binary.jar");
     Manifest manifest = new Manifest();
     manifest.getMainAttributes().put(Attributes.Name.MANIFEST_VERSION, "1.0");
@@ -34,7 +40,7 @@ class BinaryTest extends Fixture {
             new java.io.BufferedOutputStream(Files.newOutputStream(jar)), manifest)) {
       out.setLevel(Deflater.NO_COMPRESSION);
       out.putNextEntry(new JarEntry("META-INF/leasehold/" + Binary.platform() + "/leasehold"));
-      Files.copy(PROGRAM, out);
+      Files.copy(binary, out);
     }
     return jar;
   }
@@ -72,6 +78,42 @@ class BinaryTest extends Fixture {
     assertThat(directory.resolve("tmp")).isEmptyDirectory();
   }
 
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void theBinaryStaysUntilTheAgentHasResponded(boolean isInMemory) throws Exception {
+    // Like macOS, this script looks for its own file after the process has been created.
+    String script =
+        """
+        #!/bin/sh
+        read -r hello
+        [ -e "$0" ] || exit 1
+        { printf '%%s\\n' "$hello"; cat; } | '%s' "$@"
+        """
+            .formatted(PROGRAM);
+    Path jar = jarWith(Files.writeString(directory.resolve("script"), script));
+
+    // The clients of `memory:` share an agent, whose output another class reads.
+    ProcessBuilder command = holder("--module-path", jar.toString());
+    if (!isInMemory) {
+      Collections.replaceAll(command.command(), "memory:", Redis.shared().url());
+    }
+
+    start(command).expect("held");
+
+    assertThat(directory.resolve("tmp")).isEmptyDirectory();
+  }
+
+  @Test
+  void anAgentThatExitsWithoutAResponseLeavesNoFile() throws Exception {
+    Path jar = jarWith(Files.writeString(directory.resolve("script"), "#!/bin/sh\nexit 1\n"));
+
+    Child jvm = start(holder("--module-path", jar.toString()));
+    jvm.expect("UnavailableException");
+    jvm.process.waitFor();
+
+    assertThat(directory.resolve("tmp")).isEmptyDirectory();
+  }
+
   @Test
   void allClientsOfAJvmShareOneCopy() throws Exception {
     Child jvm = start(program("clients", "--module-path", jar().toString()));
@@ -97,6 +139,11 @@ class BinaryTest extends Fixture {
   @ParameterizedTest
   @ValueSource(strings = {"noexec", "ro"})
   void aFileSystemThatRefusesTheBinaryIsReportedWithTheWaysOut(String option) throws Exception {
+    String probe = "unshare --map-root-user --mount true";
+    assumeTrue(
+        new ProcessBuilder("sh", "-c", probe).start().waitFor() == 0,
+        "this test needs user namespaces, which a chroot or a container may forbid");
+
     ProcessBuilder command = holder("--module-path", jar().toString());
     String mount = "mount -t tmpfs -o " + option + " none \"$0\" && exec \"$@\"";
     command
