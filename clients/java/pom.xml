@@ -106,6 +106,13 @@
           <version>3.5.3</version>
           <configuration>
             <useModulePath>false</useModulePath>
+            <properties>
+              <!-- In a separate thread, a test times out even if it ignores the interrupt. -->
+              <configurationParameters>
+                junit.jupiter.execution.timeout.default = 4m
+                junit.jupiter.execution.timeout.thread.mode.default = separate_thread
+              </configurationParameters>
+            </properties>
           </configuration>
         </plugin>
         <plugin>
@@ -122,6 +129,11 @@
           <version>2.44.5</version>
           <configuration>
             <java>
+              <includes>
+                <include>src/main/java/**/*.java</include>
+                <include>src/test/java/**/*.java</include>
+                <include>testkit/**/*.java</include>
+              </includes>
               <googleJavaFormat>
                 <version>1.24.0</version>
               </googleJavaFormat>
@@ -133,6 +145,34 @@
   </build>
 
   <profiles>
+    <!-- Each module that has tests compiles the shared classes in `testkit` with them. -->
+    <profile>
+      <id>testkit</id>
+      <activation>
+        <file>
+          <exists>${basedir}/src/test/java</exists>
+        </file>
+      </activation>
+      <build>
+        <plugins>
+          <plugin>
+            <artifactId>maven-compiler-plugin</artifactId>
+            <executions>
+              <execution>
+                <id>default-testCompile</id>
+                <configuration>
+                  <compileSourceRoots>
+                    <root>${project.basedir}/src/test/java</root>
+                    <root>${project.basedir}/../testkit</root>
+                  </compileSourceRoots>
+                </configuration>
+              </execution>
+            </executions>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
+
     <!-- Spotless, Error Prone, NullAway and the Javadoc checks. `-Dquick` leaves them out. -->
     <profile>
       <id>lint</id>

@@ -121,7 +121,7 @@ class Released_b25a8772_ClientTest {
   @Test
   void aLossInterruptsAndNotifiesTheHolder() throws Exception {
     CompletableFuture<LockLostException> loss = new CompletableFuture<>();
-    LockOptions options = DEFAULTS.lease(ofMillis(500)).onLost(loss::complete).interruptOnLoss();
+    LockOptions options = DEFAULTS.lease(ofMillis(3000)).onLost(loss::complete).interruptOnLoss();
     LeaseLock lock = locks.getLock("a", options);
     lock.lock();
 

@@ -83,7 +83,7 @@ class Released_b25a8772_SpringTest {
       work.run();
     }
 
-    @Locked(name = "leased", lease = "500ms", interruptOnLoss = true)
+    @Locked(name = "leased", lease = "3000ms", interruptOnLoss = true)
     public void sleep() throws InterruptedException {
       Thread.sleep(Long.MAX_VALUE);
     }

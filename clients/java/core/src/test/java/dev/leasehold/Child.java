@@ -78,7 +78,7 @@ final class Child implements AutoCloseable {
   /** Skips to the next line that contains {@code text}. Returns nothing if the output ends. */
   Optional<String> find(String text) throws InterruptedException {
     while (true) {
-      Optional<String> line = lines.poll(5 * Fixture.LIMIT, SECONDS);
+      Optional<String> line = lines.poll(3 * Fixture.LIMIT, SECONDS);
       assertThat(line).as("a line with \"%s\" in %s", text, output).isNotNull();
       if (line.isEmpty() || line.get().contains(text)) {
         return line;

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import java.io.IOException;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.Callable;
@@ -18,6 +19,9 @@ import org.junit.jupiter.api.AfterEach;
 abstract class Fixture {
   /** The seconds after which a wait fails. It is generous, since the machine may be slow. */
   static final long LIMIT = 60;
+
+  /** For a lease that a test must both keep and outlast. It survives a stall of 2 s. */
+  static final Duration SHORT_LEASE = Duration.ofSeconds(5);
 
   static final Path PROGRAM = program();
   static final Path REPOSITORY = Path.of("../../..").toAbsolutePath().normalize();
@@ -47,7 +51,11 @@ abstract class Fixture {
 
   /** Returns a new client of the shared server, with an agent of its own. */
   Leasehold client() throws Exception {
-    return client(Redis.shared().url());
+    Leasehold client = client(Redis.shared().url());
+
+    // A non-blocking acquire allows only 2 s for connecting.
+    client.ping(Duration.ofSeconds(LIMIT));
+    return client;
   }
 
   Leasehold client(String url) {

@@ -96,11 +96,11 @@ class HoldTest extends Fixture {
 
   @Test
   void aLeaseCanBeExtendedAndShortened() throws Exception {
-    Hold hold = client().acquire(name, DEFAULTS.lease(Duration.ofSeconds(3)));
+    Hold hold = client().acquire(name, DEFAULTS.lease(SHORT_LEASE));
 
     hold.extend(HOUR);
-    Thread.sleep(3500);
-    hold.extend(Duration.ofSeconds(2));
+    Thread.sleep(SHORT_LEASE.toMillis() + 500);
+    hold.extend(SHORT_LEASE);
 
     assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.LEASE_ENDED);
     assertThatThrownBy(() -> hold.extend(HOUR)).isInstanceOf(LockLostException.class);
@@ -217,7 +217,7 @@ class HoldTest extends Fixture {
     locks.closeWhenIdle();
 
     assertThatThrownBy(() -> result(waiter)).hasCauseInstanceOf(IllegalStateException.class);
-    assertThat(client().getLock(name).tryLock(1, SECONDS)).isFalse();
+    assertThat(client().getLock(name).tryLock(3, SECONDS)).isFalse();
     hold.release();
   }
 }

@@ -22,7 +22,7 @@ import org.junit.jupiter.api.Test;
 /** A JVM without threads or memory, at a breakpoint, or with an application that is unloaded. */
 @Order(2)
 class JvmTest extends Fixture {
-  private static final long TTL_SECONDS = 4;
+  private static final long TTL_SECONDS = 6;
 
   private ProcessBuilder scene(Class<?> main, String... options) throws Exception {
     ProcessBuilder command = Child.java(options);
@@ -43,7 +43,7 @@ class JvmTest extends Fixture {
           Threads.daemon("test", () -> new Semaphore(0).acquireUninterruptibly()).start();
         }
       } catch (OutOfMemoryError limit) {
-        brief.extend(Duration.ofMillis(500));
+        brief.extend(Duration.ofSeconds(TTL_SECONDS));
       }
       System.out.println("notified " + loss.get().reason());
       job.releaseAsync().get();
@@ -125,7 +125,7 @@ class JvmTest extends Fixture {
               .ttl(Duration.ofSeconds(TTL_SECONDS))
               .silence(Duration.ofMillis(100));
       Hold hold = Leasehold.connect(args[0]).acquire(args[1], options);
-      SECONDS.sleep(5);
+      SECONDS.sleep(TTL_SECONDS + 1);
       hold.check();
       System.out.println("kept while running");
       System.in.read();

@@ -98,11 +98,11 @@ class LeaseLockTest extends Fixture {
   @Test
   void reenteringLengthensALeaseAndNeverShortensIt() throws Exception {
     LeaseLock lock = client().getLock(name, DEFAULTS.ttl(Duration.ofSeconds(30)));
-    lock.lock(3, SECONDS);
+    lock.lock(SHORT_LEASE.toSeconds(), SECONDS);
 
     lock.lock(1, HOURS);
     lock.lock(1, MILLISECONDS);
-    Thread.sleep(3500);
+    Thread.sleep(SHORT_LEASE.toMillis() + 500);
 
     assertThat(lock.getHoldCount()).isEqualTo(3);
     assertThat(lock.remainTimeToLive()).isBetween(3_000_000L, 3_600_000L);
@@ -148,7 +148,7 @@ class LeaseLockTest extends Fixture {
   void aReadLockWithALeaseExpiresAfterItsRenewedWriteLock() throws Exception {
     LeaseReadWriteLock lock = client().getReadWriteLock(name);
     lock.writeLock().lock();
-    lock.readLock().lock(1, SECONDS);
+    lock.readLock().lock(SHORT_LEASE.toSeconds(), SECONDS);
     assertRenewed(lock.writeLock());
 
     lock.writeLock().unlock();

@@ -37,7 +37,7 @@ class MemoryTest extends Fixture {
     Leasehold first = labelled(url, "first");
     Leasehold second = labelled(url, "second");
     first.acquire("own");
-    first.acquire("delayed", DEFAULTS.ttl(Duration.ofSeconds(2)).lockDelay(Duration.ofHours(1)));
+    first.acquire("delayed", DEFAULTS.ttl(SHORT_LEASE).lockDelay(Duration.ofHours(1)));
     Hold kept = second.acquire(name);
     first.acquireAsync(name);
     untilWaiters(second, 1);
@@ -53,7 +53,7 @@ class MemoryTest extends Fixture {
 
   @Test
   void aLossReachesTheClientOfItsHold() throws Exception {
-    Hold hold = client(url).acquire(name, DEFAULTS.ttl(Duration.ofSeconds(3)));
+    Hold hold = client(url).acquire(name, DEFAULTS.ttl(SHORT_LEASE));
 
     client(url).getLock(name).forceUnlock();
 

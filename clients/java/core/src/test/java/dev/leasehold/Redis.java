@@ -1,7 +1,6 @@
 package dev.leasehold;
 
-import java.net.InetAddress;
-import java.net.ServerSocket;
+import dev.leasehold.testkit.Ports;
 
 /** A Redis server on loopback, from the PATH. */
 final class Redis implements AutoCloseable {
@@ -28,18 +27,9 @@ final class Redis implements AutoCloseable {
   }
 
   static Redis start() throws Exception {
-    // Another process may take the port before the server does.
-    for (int attempt = 0; attempt < 5; attempt++) {
-      int port;
-      try (ServerSocket free = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-        port = free.getLocalPort();
-      }
-      Redis server = new Redis(port);
-      if (server.process.find("Ready to accept").isPresent()) {
-        return server;
-      }
-    }
-    throw new AssertionError("redis-server did not start");
+    Redis server = new Redis(Ports.freePort());
+    server.process.expect("Ready to accept");
+    return server;
   }
 
   String url() {

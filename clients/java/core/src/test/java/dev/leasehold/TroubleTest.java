@@ -4,6 +4,7 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.junit.jupiter.api.Assumptions.abort;
 
 import java.io.IOException;
 import java.net.InetAddress;
@@ -38,8 +39,14 @@ class TroubleTest extends Fixture {
   /** Returns a client whose agent writes its process id to a file. */
   private Leasehold tracedClient() throws Exception {
     Path script = directory.resolve("agent");
-    Files.writeString(script, "#!/bin/sh\necho $$ > \"$0.pid\"\nexec '" + PROGRAM + "' \"$@\"\n");
-    script.toFile().setExecutable(true);
+    String text = "#!/bin/sh\necho $$ > \"$0.pid\"\nexec '" + PROGRAM + "' \"$@\"\n";
+
+    // If this JVM wrote the file, a process that another test is starting could inherit it while it
+    // is open for writing, and Linux would refuse to execute it.
+    String write = "printf %s \"$1\" > \"$0\" && chmod +x \"$0\"";
+    Process writer = new ProcessBuilder("sh", "-c", write, script.toString(), text).start();
+    assertThat(writer.waitFor()).isZero();
+
     return closing(Leasehold.builder().url(Redis.shared().url()).program(script).build());
   }
 
@@ -303,7 +310,7 @@ class TroubleTest extends Fixture {
     Child.signal("TERM", -holder.process.pid());
     holder.expect("shutting down");
 
-    assertThat(lock.tryLock(1, SECONDS)).isFalse();
+    assertThat(lock.tryLock(3, SECONDS)).isFalse();
     holder.sendLine();
     holder.expect("still held");
     assertThat(lock.tryLock(LIMIT, SECONDS)).isTrue();
@@ -352,6 +359,6 @@ class TroubleTest extends Fixture {
         return home;
       }
     }
-    throw new AssertionError("this test needs a JDK 21 or newer: name it in JAVA_HOME_21");
+    return abort("this test needs a JDK 21 or newer: name it in JAVA_HOME_21");
   }
 }

@@ -11,10 +11,9 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LeaseholdException;
 import dev.leasehold.LockLostException;
+import dev.leasehold.testkit.Ports;
 import java.io.BufferedReader;
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
@@ -32,13 +31,11 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInfo;
-import org.junit.jupiter.api.Timeout;
 import org.redisson.Redisson;
 import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-@Timeout(120)
 class MigrationLockTest {
   private static final ExecutorService THREADS = Executors.newCachedThreadPool();
 
@@ -53,9 +50,8 @@ class MigrationLockTest {
 
   @BeforeAll
   static void start() throws Exception {
-    for (int attempt = 0; !startRedis(); attempt++) {
-      assertThat(attempt).as("attempts to start Redis").isLessThan(5);
-    }
+    startRedis();
+
     Config config = new Config().setNettyThreads(2);
     config.useSingleServer().setAddress(url).setConnectionMinimumIdleSize(2).setTimeout(60_000);
     config.useSingleServer().setSubscriptionTimeout(60_000).setConnectTimeout(60_000);
@@ -65,18 +61,15 @@ class MigrationLockTest {
     locks.acquire("connect").release();
   }
 
-  /** Returns false if another process took the port first. */
-  private static boolean startRedis() throws IOException {
-    String port;
-    try (ServerSocket free = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-      port = "" + free.getLocalPort();
-    }
+  private static void startRedis() throws IOException {
+    String port = String.valueOf(Ports.freePort());
     url = "redis://127.0.0.1:" + port;
     redis =
         new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "")
             .start();
     BufferedReader log = redis.inputReader();
-    return log.lines().anyMatch(line -> line.contains("Ready to accept"));
+    boolean isReady = log.lines().anyMatch(line -> line.contains("Ready to accept"));
+    assertThat(isReady).as("Redis has started").isTrue();
   }
 
   @AfterAll

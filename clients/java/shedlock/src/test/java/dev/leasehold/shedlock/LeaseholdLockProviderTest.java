@@ -13,9 +13,7 @@ import dev.leasehold.InvalidRequestException;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockOptions;
 import dev.leasehold.UnavailableException;
-import java.net.InetAddress;
-import java.net.InetSocketAddress;
-import java.net.Socket;
+import dev.leasehold.testkit.Ports;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -31,12 +29,10 @@ import net.javacrumbs.shedlock.support.LockException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-@Timeout(120)
 class LeaseholdLockProviderTest {
   private static final Duration LONG = ofHours(1);
 
@@ -159,19 +155,16 @@ class LeaseholdLockProviderTest {
     assertThatThrownBy(
             () ->
                 new DefaultLockingTaskExecutor(interrupting)
-                    .executeWithLock(job, job(ofSeconds(1), ZERO)))
+                    .executeWithLock(job, job(ofSeconds(3), ZERO)))
         .isInstanceOf(InterruptedException.class);
   }
 
   @Test
   void aStoreThatIsDownIsAnErrorAndNotABusyLock() throws Exception {
-    try (Socket reserved = new Socket()) {
-      reserved.bind(new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0));
-      try (Leasehold down = Leasehold.connect("redis://127.0.0.1:" + reserved.getLocalPort())) {
-        assertThatThrownBy(() -> new LeaseholdLockProvider(down).lock(job(LONG, ZERO)))
-            .isInstanceOf(LockException.class)
-            .hasCauseInstanceOf(UnavailableException.class);
-      }
+    try (Leasehold down = Leasehold.connect("redis://127.0.0.1:" + Ports.freePort())) {
+      assertThatThrownBy(() -> new LeaseholdLockProvider(down).lock(job(LONG, ZERO)))
+          .isInstanceOf(LockException.class)
+          .hasCauseInstanceOf(UnavailableException.class);
     }
   }
 

@@ -2,6 +2,7 @@ package dev.leasehold.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import dev.leasehold.testkit.Ports;
 import java.io.IOException;
 import java.net.URI;
 import java.net.http.HttpClient;
@@ -23,8 +24,8 @@ class FatJarTest {
   void theQuickStartRunsOnTheBundledBinary(String version) throws Exception {
     Path project = createProject(version);
     Projects.maven(project, "package");
-    String redisPort = Projects.freePort();
-    String webPort = Projects.freePort();
+    String redisPort = String.valueOf(Ports.freePort());
+    String webPort = String.valueOf(Ports.freePort());
     Path log = project.resolve("app.log");
     ProcessBuilder application =
         new ProcessBuilder(

@@ -73,7 +73,7 @@ class LockedTest {
       body.run();
     }
 
-    @Locked(name = "leased", lease = "1s", interruptOnLoss = true)
+    @Locked(name = "leased", lease = "3s", interruptOnLoss = true)
     public void sleepForever() throws InterruptedException {
       Thread.sleep(Long.MAX_VALUE);
     }

@@ -6,10 +6,8 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.UnavailableException;
+import dev.leasehold.testkit.Ports;
 import io.micrometer.prometheusmetrics.PrometheusMeterRegistry;
-import java.net.InetAddress;
-import java.net.InetSocketAddress;
-import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -37,14 +35,9 @@ class OperationsTest {
 
   @Test
   void theApplicationStartsWhileTheStoreIsDownAndItsHealthFollowsTheStore() throws Exception {
-    // A bound socket refuses connections, and keeps the port until Redis starts.
-    Socket reserved = new Socket();
-    reserved.setReuseAddress(true);
-    reserved.bind(new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0));
-    String port = "" + reserved.getLocalPort();
-    try (reserved;
-        ConfigurableApplicationContext app =
-            Apps.full(Service.class, "leasehold.url=redis://:secret@127.0.0.1:" + port)) {
+    String port = String.valueOf(Ports.freePort());
+    try (ConfigurableApplicationContext app =
+        Apps.full(Service.class, "leasehold.url=redis://:secret@127.0.0.1:" + port)) {
       HealthIndicator indicator =
           (HealthIndicator)
               app.getBean(HealthContributorRegistry.class).getContributor("leasehold");
@@ -52,7 +45,6 @@ class OperationsTest {
       assertThat(indicator.health().getDetails().toString()).doesNotContain("secret");
       assertThatThrownBy(app.getBean(Service.class)::run).isInstanceOf(UnavailableException.class);
 
-      reserved.close();
       Process redis =
           new ProcessBuilder(
                   "redis-server",

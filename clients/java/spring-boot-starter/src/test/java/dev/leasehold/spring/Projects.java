@@ -3,8 +3,6 @@ package dev.leasehold.spring;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -102,11 +100,5 @@ final class Projects {
     ProcessBuilder builder = new ProcessBuilder(command);
     builder.environment().keySet().removeIf(name -> name.startsWith("LEASEHOLD_"));
     return builder.directory(directory.toFile()).redirectErrorStream(true);
-  }
-
-  static String freePort() throws IOException {
-    try (ServerSocket socket = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-      return "" + socket.getLocalPort();
-    }
   }
 }

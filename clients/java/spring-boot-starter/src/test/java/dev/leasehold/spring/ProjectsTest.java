@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import dev.leasehold.testkit.Ports;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.InetAddress;
@@ -38,8 +39,8 @@ class ProjectsTest {
   void cancelledRequestsLeakAndOverlapNothing(String version) throws Exception {
     Path project = Projects.create("webflux", "pom.xml", version);
     Projects.maven(project, "package");
-    String redisPort = Projects.freePort();
-    String port = Projects.freePort();
+    String redisPort = String.valueOf(Ports.freePort());
+    String port = String.valueOf(Ports.freePort());
     Path log = project.resolve("app.log");
     Process redis =
         new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", redisPort, "--save", "")

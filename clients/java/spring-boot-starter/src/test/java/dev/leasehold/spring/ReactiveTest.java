@@ -94,7 +94,7 @@ class ReactiveTest {
       return body.get();
     }
 
-    @Locked(name = "feed", ttl = "2s")
+    @Locked(name = "feed", ttl = "5s")
     public Flux<Integer> feed(Flux<Integer> elements) {
       return elements;
     }
@@ -202,7 +202,7 @@ class ReactiveTest {
     cancelled.await();
     Apps.await(() -> !isLocked("feed"));
     subscription.request(Long.MAX_VALUE);
-    assertThat(error.get()).hasMessageContaining("took no element for 2000 ms");
+    assertThat(error.get()).hasMessageContaining("took no element for 5000 ms");
     assertThat(service.flux("a", "b", () -> elements).count().block()).isEqualTo(1000);
   }
 

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockOptions;
+import dev.leasehold.testkit.Ports;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -34,9 +35,9 @@ class RedisTopologiesTest {
 
   @Test
   void sentinelLeadsToThePrimarysDatabase() throws Exception {
-    String primary = Projects.freePort();
+    String primary = String.valueOf(Ports.freePort());
     start(List.of("port " + primary, "requirepass data@pw"));
-    String sentinel = Projects.freePort();
+    String sentinel = String.valueOf(Ports.freePort());
     start(
         List.of(
             "port " + sentinel,
@@ -58,12 +59,12 @@ class RedisTopologiesTest {
   void aClusterIsFoundFromSomeOfItsNodes() throws Exception {
     List<String> nodes = new ArrayList<>();
     for (int i = 0; i < 3; i++) {
-      String port = Projects.freePort();
+      String port = String.valueOf(Ports.freePort());
       start(
           List.of(
               "port " + port,
               "cluster-enabled yes",
-              "cluster-port " + Projects.freePort(),
+              "cluster-port " + Ports.freePort(),
               "cluster-config-file nodes-" + port,
               "requirepass pw"));
       nodes.add("127.0.0.1:" + port);
@@ -84,7 +85,7 @@ class RedisTopologiesTest {
         newCertificate
             + "-subj /CN=redis -keyout redis.key -out redis.pem -CA ca.pem -CAkey ca.key"
             + " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE");
-    String port = Projects.freePort();
+    String port = String.valueOf(Ports.freePort());
     start(
         List.of(
             "port 0",

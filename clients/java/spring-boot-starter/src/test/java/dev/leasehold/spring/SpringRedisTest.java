@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.leasehold.Leasehold;
+import dev.leasehold.testkit.Ports;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -90,7 +91,7 @@ class SpringRedisTest {
 
   @Test
   void theLocksAreInTheApplicationsDatabase() throws Exception {
-    String port = Projects.freePort();
+    String port = String.valueOf(Ports.freePort());
     Process redis =
         new ProcessBuilder(
                 "redis-server",
@@ -113,8 +114,9 @@ class SpringRedisTest {
                 "spring.data.redis.password=p@ss w+rd");
         Leasehold other = Leasehold.connect("redis://:p%40ss%20w+rd@127.0.0.1:" + port + "/3")) {
       other.getLock("a").lock();
+      app.getBean(Leasehold.class).ping(Duration.ofMinutes(1));
 
-      assertThat(app.getBean(Leasehold.class).getLock("a").tryLock(Duration.ofSeconds(1)))
+      assertThat(app.getBean(Leasehold.class).getLock("a").tryLock(Duration.ofSeconds(3)))
           .isFalse();
     } finally {
       redis.destroyForcibly().waitFor();
