@@ -182,7 +182,7 @@ impl Pooler {
 }
 
 /// Debian keeps the server's programs out of `PATH`.
-fn find_program(name: &str) -> PathBuf {
+pub fn find_program(name: &str) -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = versions
         .map(|version| version.path().join("bin").join(name))

@@ -533,13 +533,15 @@ impl ClientBuilder {
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
     pub async fn connect(mut self, url: &str) -> Result<Client, Error> {
+        let mut url_warnings = crate::url::url_warnings(url);
         let url = &clean_url(url)?;
         let has_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
         let provider = self.credentials.take().filter(|_| has_password);
         let (fallback, timing) = (self.fallback.take(), self.timing);
-        let mut url_warnings = Vec::from_iter(Url::parse(url).tls_warning());
+
         if let Some(Fallback::Store(database)) = &fallback {
-            url_warnings.extend(Url::parse(&clean_url(database)?).tls_warning());
+            clean_url(database)?;
+            url_warnings.extend(crate::url::url_warnings(database));
         }
         let open = |context: Context| async move {
             let source = match provider {

@@ -237,7 +237,6 @@ mod tests {
         let truncated = format!(r#"fs "{}…": expected any"#, "é".repeat(40));
         for (url, expected) in [
             ("mysql://u:QQ@h/d?sslaccept=foo", r#"sslaccept "foo": expected strict"#),
-            ("jdbc:mysql://h/d?useSSL=ture", r#"useSSL "ture": expected true or false"#),
             ("postgres://h/d?sslmode=Foo", r#"sslmode "Foo": expected disable, prefer"#),
             ("redis://:QQ@h?db=x", r#"database "x": expected a number"#),
             ("redlock://a,b,c?max_ttl=5", r#"max_ttl "5": expected 400ms to 24h"#),
@@ -253,7 +252,6 @@ mod tests {
             ("s3://b?endpoint=ftp://key:QQ@h", r#"endpoint "…""#),
             ("postgres://u:a@b?port=QQ&dbname=QQ@h/d", r#"port "…""#),
             ("postgres://h/d?sslmode=require?password=QQ", r#"sslmode "…""#),
-            ("jdbc:mysql://h/d?password=a&useSSL=QQ", r#"useSSL "…""#),
             ("redis://u:a@b?db=QQ@h", r#"database "…""#),
         ] {
             let message = resolve(url).unwrap_err();

@@ -4,7 +4,7 @@ use super::Store;
 use crate::args::options::StoreOptions;
 use crate::os::new_runtime;
 use crate::output::fault::{Fault, os_fault};
-use crate::output::stderr::print_message;
+
 use leasehold::url::Scheme;
 use leasehold::{Client, Error};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub fn with_client<T>(
         // Only the client that creates an SQL table can warn about its location.
         let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
         for warning in client.warnings().iter().filter(|_| is_sql && !options.quiet) {
-            print_message(format_args!("warning: {}: {warning}", store.title()));
+            store.warn_once(warning);
         }
         send(client).await
     })

@@ -1,6 +1,7 @@
 //! Chooses a store, protects the secrets in its URL, and connects to it.
 
 pub mod client;
+mod default_file;
 pub mod notices;
 pub mod outages;
 pub mod revoke;
@@ -11,7 +12,7 @@ use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
-use leasehold::url::{Scheme, Url, clean_url};
+use leasehold::url::{Scheme, Url, clean_url, url_warnings};
 use leasehold::{
     Client, ClientBuilder, Credentials, Error, EventKind, Fallback, LockEvent, Observer,
 };
@@ -27,6 +28,9 @@ pub struct Store {
     fallback: Option<String>,
     /// The file that holds the URL with its current credentials.
     url_file: Option<PathBuf>,
+    /// About the URLs as the user wrote them.
+    #[serde(skip)]
+    warnings: Vec<String>,
 }
 
 /// The `--fallback` value with which the process continues without a store during an outage.
@@ -51,9 +55,7 @@ impl Store {
             return Err(Fault::usage(reason));
         }
         if !options.quiet {
-            let urls = std::iter::once(store.url()).chain(store.fallback());
-            urls.filter_map(|url| Url::parse(url).tls_warning())
-                .for_each(|warning| store.warn_once(&warning));
+            store.warnings.iter().for_each(|warning| store.warn_once(warning));
         }
         Ok(store)
     }
@@ -63,42 +65,53 @@ impl Store {
     /// # Errors
     /// The other errors of [`Store::choose`].
     pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
-        let fallback = match &options.fallback {
-            Some(url) => Some(clean_url(url)?),
+        let fallback_text = match &options.fallback {
+            Some(url) => Some(url.clone()),
             None => url_from_env("LEASEHOLD_FALLBACK", "use no fallback")?,
         };
-        let fallback = fallback.map(|url| {
+        let fallback = fallback_text.as_deref().map(clean_url).transpose()?.map(|url| {
             if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
         });
-        let store = Store::choose_primary(options)?;
-        let has_password = store.scheme().is_some_and(Scheme::has_password);
-        let file = options.url_file.as_deref().filter(|_| options.url.is_none() && has_password);
-        Ok(Store { fallback, url_file: file.and_then(url_file::reusable_path), ..store })
-    }
 
-    fn choose_primary(options: &StoreOptions) -> Result<Store, Fault> {
-        let given = match (&options.url, &options.url_file) {
-            (Some(url), _) => Some(clean_url(url)?),
+        let text = match (&options.url, &options.url_file) {
+            (Some(url), _) => Some(url.clone()),
             (None, Some(file)) => Some(url_file::first_url(file)?),
             (None, None) => {
                 url_from_env("LEASEHOLD_URL", "use the store of this user on this host")?
             }
         };
         // `sqlite:` without a path means the default file.
-        if let Some(url) = given.filter(|url| url != "sqlite:") {
-            return Store::from_user_url(url, options.quiet);
+        let url = clean_url(text.as_deref().unwrap_or("sqlite:"))?;
+        let is_default_file = url.split('?').next() == Some("sqlite:");
+        let store = match &*url {
+            "sqlite:" => Store::default_file(options.quiet)?,
+            _ => Store::from_user_url(url, options.quiet)?,
+        };
+        // Also when quiet: otherwise two holders would go unnoticed.
+        if is_default_file && let Some(warning) = default_file::second_file_warning() {
+            store.warn_once(&warning);
         }
+
+        let has_password = store.scheme().is_some_and(Scheme::has_password);
+        let file = options.url_file.as_deref().filter(|_| options.url.is_none() && has_password);
+        let url_file = file.and_then(url_file::reusable_path);
+        let warnings = text.iter().chain(&fallback_text).flat_map(|it| url_warnings(it)).collect();
+        Ok(Store { fallback, url_file, warnings, ..store })
+    }
+
+    fn default_file(quiet: bool) -> Result<Store, Fault> {
         let path = default_path().map_err(|_| {
             Fault::usage(format!(
                 "no store: set LEASEHOLD_URL, or {HOME_VARIABLE} for a store of this user"
             ))
         })?;
-        if !options.quiet {
+        if !quiet {
             print_message(format_args!(
                 "using {}: a lock of this user on this host only; set LEASEHOLD_URL to share it",
                 path.display()
             ));
         }
+
         Ok(Store::from_url(format!("sqlite:{}", encode_path(&path))))
     }
 
@@ -121,7 +134,7 @@ impl Store {
 
     /// Returns the store for a URL that was already validated.
     pub fn from_url(url: impl Into<String>) -> Store {
-        Store { url: url.into(), fallback: None, url_file: None }
+        Store { url: url.into(), fallback: None, url_file: None, warnings: Vec::new() }
     }
 
     /// Returns the store with another URL.
@@ -132,6 +145,13 @@ impl Store {
     /// Returns the store without its fallback.
     pub fn without_fallback(self) -> Store {
         Store { fallback: None, ..self }
+    }
+
+    /// Returns the warnings about the URLs and those of `client`, each once.
+    pub fn warnings_with(&self, client: &Client) -> Vec<String> {
+        let mut warnings = client.warnings();
+        warnings.retain(|warning| !self.warnings.contains(warning));
+        [self.warnings.clone(), warnings].concat()
     }
 
     /// Prints a warning about the store, unless this process has printed it before.
@@ -283,8 +303,8 @@ impl Observer for UnprotectedWarning {
     }
 }
 
-/// Reads a URL from the environment. An unusable one is an error: if it were ignored, the lock
-/// would be in another store.
+/// Reads a URL from the environment, as written. An unusable one is an error: if it were ignored,
+/// the lock would be in another store.
 fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     let Some(value) = std::env::var_os(name) else { return Ok(None) };
     let value = value.to_str().ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
@@ -292,7 +312,7 @@ fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     if url.is_empty() {
         return Err(Fault::usage(format!("{name} is empty; unset it to {if_unset}")));
     }
-    Ok(Some(url))
+    Ok(Some(value.to_owned()))
 }
 
 /// Guesses the URL for `HOST:PORT,…` from well-known ports. `None` if it may contain a password.

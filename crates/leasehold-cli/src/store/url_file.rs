@@ -21,7 +21,7 @@ fn state() -> MutexGuard<'static, UrlFileState> {
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the URL that the file held when this process first read it, which names the store.
+/// Returns the URL as written in the file when this process first read it. It names the store.
 ///
 /// # Errors
 /// Bad usage, if the file has no URL.
@@ -31,7 +31,9 @@ pub fn first_url(file: &Path) -> Result<String, Fault> {
         return Ok(url.clone());
     }
     let to_fault = |reason| Fault::usage(format!("--url-file {}: {reason}", file.display()));
-    Ok(state.first.insert(read_url(file).map_err(to_fault)?).clone())
+    let text = read_text(file).map_err(to_fault)?;
+    parse_url(&text).map_err(to_fault)?;
+    Ok(state.first.insert(text).clone())
 }
 
 /// Returns a path by which any process can reread the file; `None` for a pipe or a descriptor.
@@ -67,16 +69,23 @@ pub fn current_url(file: &Path, first: &str) -> String {
     state.last_good.clone().unwrap_or_else(|| first.to_owned())
 }
 
-/// Reads the first line, or all lines of a libpq string: a later one may name the database.
 fn read_url(file: &Path) -> Result<String, String> {
+    parse_url(&read_text(file)?)
+}
+
+/// Reads the first line, or all lines of a libpq string: a later one may name the database.
+fn read_text(file: &Path) -> Result<String, String> {
     let mut reader = leasehold::open_text(file, 1).map_err(|error| error.to_string())?;
     let mut text = Vec::new();
     reader.read_until(b'\n', &mut text).map_err(|error| error.to_string())?;
     if starts_with_keyword(&String::from_utf8_lossy(&text)) {
         reader.read_to_end(&mut text).map_err(|error| error.to_string())?;
     }
-    let text = String::from_utf8(text).map_err(|_| "it is not UTF-8")?;
-    let url = clean_url(&text).map_err(|error| error.to_string())?;
+    String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())
+}
+
+fn parse_url(text: &str) -> Result<String, String> {
+    let url = clean_url(text).map_err(|error| error.to_string())?;
     if url.is_empty() {
         return Err("its first line is empty".into());
     }

@@ -10,6 +10,7 @@ pub use crate::finding::{Finding, Severity};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::runtime::{self, Runtime};
+use crate::url::libpq_tls::LibpqTls;
 use crate::url::{Scheme, Url, clean_url, with_comment_hint};
 use lifecycle::FailedStep;
 use std::time::Duration;
@@ -84,12 +85,17 @@ async fn check_all(
 
 fn check_tls(url: &str) -> Option<Finding> {
     let url = Url::parse(url);
-    let detail = format!("{}: {}", url.title(), url.opt_out()?.1);
+    let warning = url.tls_warning()?;
+
+    let from_env = LibpqTls::for_url(&url).unverified_demand;
     let title = match url.missing_tls() {
-        Some(_) => "the connection is not encrypted",
-        None => "the server's certificate is not fully verified",
+        Some(_) if from_env.is_none() => "the connection is not encrypted",
+        _ => "the server's certificate is not fully verified",
     };
-    Some(Finding::warning("tls.verify", title, detail).means(url.tls_warning()?))
+    let setting = from_env.or_else(|| Some(url.opt_out()?.1.to_owned()))?;
+
+    let detail = format!("{}: {setting}", url.title());
+    Some(Finding::warning("tls.verify", title, detail).means(warning))
 }
 
 async fn check_stores(

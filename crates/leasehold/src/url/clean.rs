@@ -3,9 +3,10 @@
 use super::comment;
 use super::dsn::{dsn_to_url, normalize_login, reject_split_password};
 use super::known::FOREIGN_OPTIONS;
+use super::libpq_tls::LibpqTls;
 use super::opt_out::{
-    check_dropped_option, has_insecure_mark, is_legacy_dropped, is_redis_with_tls, parse_bool,
-    parse_demand, parse_opt_out,
+    has_insecure_mark, is_legacy_dropped, is_redis_with_tls, odd_value_warning, parse_bool,
+    parse_demand, parse_opt_out, reject_gssapi_demand,
 };
 use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
@@ -29,7 +30,7 @@ const MAX_URL_LEN: usize = 65_536;
 /// # Errors
 /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes, which a shell removes but
 /// secrets and Docker's `--env-file` keep. Also for text copied along with a URL, such as a command
-/// or a trailing `# comment`, and for more than 65,536 bytes.
+/// or a trailing `# comment` that would select other locks, and for more than 65,536 bytes.
 ///
 /// # Examples
 /// ```
@@ -40,19 +41,41 @@ const MAX_URL_LEN: usize = 65_536;
 /// # Ok::<(), leasehold::Error>(())
 /// ```
 pub fn clean_url(url: &str) -> Result<String, Error> {
+    clean(url, &mut Vec::new())
+}
+
+/// Returns the warnings about a URL as the user wrote it: about the parts that [`clean_url`] drops,
+/// and about unverified TLS. An invalid URL has none.
+#[doc(hidden)]
+pub fn url_warnings(url: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let Ok(cleaned) = clean(url, &mut warnings) else { return Vec::new() };
+
+    let url = Url::parse(&cleaned);
+    warnings.extend(url.tls_warning());
+    warnings.extend(LibpqTls::for_url(&url).warnings);
+    warnings
+}
+
+fn clean(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
     if url.len() > MAX_URL_LEN {
         return Err(Error::config(format!(
             "the URL of the store has more than {MAX_URL_LEN} bytes"
         )));
     }
-    let url = url.trim_matches(is_invisible);
-    let cleaned = normalize(url);
+
+    let raw = url.trim_matches(is_invisible);
+    let url = comment::without_harmless_comment(raw);
+    let cleaned = normalize(url, warnings);
     comment::reject_comment(url, cleaned.as_deref().ok())?;
-    cleaned
+
+    let cleaned = cleaned?;
+    warnings.extend(comment::comment_warning(raw, &cleaned));
+    Ok(cleaned)
 }
 
-fn normalize(url: &str) -> Result<String, Error> {
-    let converted = dsn_to_url(url)?;
+fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
+    let converted = dsn_to_url(url, warnings)?;
     let url = converted.as_deref().unwrap_or(url);
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’', '„', '«', '»'];
     // A pasted command line may end with a quote, and gets a more specific message below.
@@ -71,7 +94,7 @@ fn normalize(url: &str) -> Result<String, Error> {
     };
     let scheme = canonical_scheme(&scheme.to_ascii_lowercase());
     let rest = join_hosts(&escape_login(&scheme, rest));
-    let rest = strip_foreign_options(&scheme, &rest)?;
+    let rest = strip_foreign_options(&scheme, &rest, warnings)?;
     let url = format!("{scheme}:{rest}");
     reject_split_password(&url)?;
     reject_misplaced_password(&url)?;
@@ -183,7 +206,11 @@ fn escape_login(scheme: &str, rest: &str) -> String {
     format!("//{login}@{host}{}", &rest[address.len()..])
 }
 
-fn strip_foreign_options(scheme: &str, rest: &str) -> Result<String, Error> {
+fn strip_foreign_options(
+    scheme: &str,
+    rest: &str,
+    warnings: &mut Vec<String>,
+) -> Result<String, Error> {
     let Some((address, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
         return Ok(rest.to_owned());
     };
@@ -193,7 +220,12 @@ fn strip_foreign_options(scheme: &str, rest: &str) -> Result<String, Error> {
     if options.split('&').any(|option| option.contains('@') && !is_login(option)) {
         return Ok(rest.to_owned());
     }
-    options.split('&').try_for_each(|option| check_dropped_option(options, option))?;
+
+    for option in options.split('&') {
+        reject_gssapi_demand(options, option)?;
+        warnings.extend(odd_value_warning(options, option));
+    }
+
     let is_insecure = is_redis_with_tls(scheme) && has_insecure_mark(options);
     let may_have_tls = is_redis_with_tls(scheme)
         || !["red", "sqlite", "memory"].iter().any(|plain| scheme.starts_with(plain));

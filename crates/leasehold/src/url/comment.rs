@@ -1,6 +1,10 @@
-//! Rejects a comment after a URL, which crontabs and env files keep as a part of the value.
+//! Handles a comment after a URL, which crontabs and env files keep as a part of the value.
 
-use super::parse::Url;
+use super::driver_options::is_driver_option;
+use super::known::is_known_option;
+use super::opt_out::has_insecure_mark;
+use super::parse::{LOGIN_OPTIONS, Url, has_name};
+use super::redact::with_options;
 use super::scheme::Scheme;
 use crate::error::{Error, ErrorKind};
 use percent_encoding::percent_decode_str;
@@ -10,6 +14,54 @@ const COMMENT_MARKS: [char; 2] = ['#', ';'];
 
 /// The usual file extensions of a lock database.
 const FILE_EXTENSIONS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
+
+/// The options whose value is a part of the locks' address.
+#[rustfmt::skip]
+const ADDRESS_OPTIONS: [&str; 11] = [
+    "db", "dbname", "first_store", "host", "hostaddr", "lock_schema", "port", "prefix", "schema",
+    "socket", "unix_socket",
+];
+
+/// The options that select no locks, and whose value may contain any text, such as a file name.
+#[rustfmt::skip]
+const TEXT_OPTIONS: [&str; 13] = [
+    "application_name", "ca", "cert", "key", "options", "passfile", "ssl-ca", "ssl_ca_certs",
+    "sslcert", "ssl_certfile", "sslkey", "ssl_keyfile", "sslrootcert",
+];
+
+/// Removes a comment after a last option whose value is a number or a keyword, and selects no locks.
+pub(super) fn without_harmless_comment(raw: &str) -> &str {
+    let Some(last) = Url::parse(raw).options().last().filter(|last| raw.ends_with(last)) else {
+        return raw;
+    };
+    let mut marks = last.match_indices(COMMENT_MARKS).map(|(at, _)| at);
+    let Some(at) = marks.find(|&at| last[..at].ends_with(char::is_whitespace)) else { return raw };
+
+    let name = last.split('=').next().unwrap_or_default();
+    let is_known = is_known_option(name) || is_driver_option(name) || name == "fs";
+    let mut kept = ADDRESS_OPTIONS.iter().chain(&TEXT_OPTIONS).chain(&LOGIN_OPTIONS);
+    // Text before an `@` may be a password.
+    let may_matter = last.contains('@') || has_insecure_mark(last);
+    if !is_known || may_matter || kept.any(|kept| has_name(name, kept)) {
+        return raw;
+    }
+
+    raw[..raw.len() - last.len() + at].trim_end()
+}
+
+/// Returns a warning if an accepted URL seems to end with a comment. A password may contain any
+/// text, and `worker #1` is more likely a name.
+pub(super) fn comment_warning(raw: &str, cleaned: &str) -> Option<String> {
+    let was_removed = without_harmless_comment(raw).len() < raw.len();
+    let stands_alone = find_comments(raw).any(|it| it.is_shell_style() && it.precedes_space());
+
+    if was_removed {
+        return Some("the comment at the end of the URL is ignored: remove it".to_owned());
+    }
+    (stands_alone && !has_comment_in_password(cleaned)).then(|| {
+        "the URL has a # between spaces, which is read as a part of it: write it as %23, or remove it if it begins a comment".to_owned()
+    })
+}
 
 /// Checks the user's original text. `cleaned` is the normalized URL, unless that step failed.
 ///
@@ -33,22 +85,25 @@ pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Err
 /// Adds a hint to a rejected login if the password in `url` may end with a comment. Such a URL is
 /// valid, since a password can contain any text.
 pub(crate) fn with_comment_hint(error: Error, url: &str) -> Error {
-    let url = Url::parse(url);
-    let in_options = url.options().filter_map(|option| {
-        let (name, value) = option.split_once('=')?;
-        name.to_ascii_lowercase().ends_with("password").then_some(value)
-    });
-    let mut passwords =
-        in_options.chain(url.user_and_password().and_then(|(_, password)| password));
-    let has_comment = |password| {
-        find_comments(&percent_decode_str(password).decode_utf8_lossy()).next().is_some()
-    };
-    if error.kind() != ErrorKind::Permission || !passwords.any(has_comment) {
+    if error.kind() != ErrorKind::Permission || !has_comment_in_password(url) {
         return error;
     }
     error.with_hint(
         "if the URL ends with a comment, remove it: it is read as a part of the password",
     )
+}
+
+fn has_comment_in_password(url: &str) -> bool {
+    let url = Url::parse(url);
+    let in_options = url.options().filter_map(|option| {
+        let (name, value) = option.split_once('=')?;
+        name.to_ascii_lowercase().ends_with("password").then_some(value)
+    });
+    let in_login = url.user_and_password().and_then(|(_, password)| password);
+
+    in_options.chain(in_login).any(|password| {
+        find_comments(&percent_decode_str(password).decode_utf8_lossy()).next().is_some()
+    })
 }
 
 /// A text that is split at what may be the start of a comment.
@@ -88,19 +143,17 @@ impl Comment<'_> {
         self.mark == '#' && self.follows_space()
     }
 
-    /// True for names such as `Project #2/locks.db` and `C# tools/locks.db`.
+    /// True for names such as `Team # 2/locks.db` and `C# tools/locks.db`.
     fn is_in_file_name(&self) -> bool {
         let has_extension = |text: &str| {
             let name = text.split('?').next().unwrap_or_default().trim_end().to_ascii_lowercase();
             FILE_EXTENSIONS.iter().any(|extension| name.ends_with(extension))
         };
         let continues = self.after.contains(['/', '\\']) || has_extension(self.after);
-        continues
-            && !has_extension(self.before)
-            && !(self.is_shell_style() && self.precedes_space())
+        continues && !has_extension(self.before)
     }
 
-    /// False if the mark is in a password, or was dropped with an option that has no effect.
+    /// False if the mark is in a password, or in an option that selects no locks.
     fn changes_address(&self, url: Url<'_>) -> bool {
         // An address such as `ops@example.com` in the comment looks like the end of a login.
         let separators: &[char] = if self.is_shell_style() { &['/', '?'] } else { &['?'] };
@@ -112,7 +165,13 @@ impl Comment<'_> {
             true => url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#'),
             false => url.scheme().is_some_and(Scheme::is_redis),
         };
-        let address = url.without_secrets();
+
+        let public = url.without_secrets();
+        let (base, query) = public.split_once('?').unwrap_or((&public, ""));
+        let is_text = |option: &&str| TEXT_OPTIONS.iter().any(|name| has_name(option, name));
+        let options: Vec<&str> = query.split('&').filter(|option| !is_text(option)).collect();
+        let address = with_options(base, &options);
+
         let end = address.find('#').filter(|_| ignores_fragment).unwrap_or(address.len());
         address[..end].contains(self.mark)
     }
@@ -121,7 +180,7 @@ impl Comment<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::url::clean_url;
+    use crate::url::{clean_url, url_warnings};
 
     #[test]
     fn trailing_comment_is_rejected() {
@@ -134,7 +193,8 @@ mod tests {
             "zookeeper://h/app",
             "postgres://h/app",
             "s3://bucket/locks",
-            "jdbc:mysql://h/app?useSSL=false",
+            "jdbc:mysql://h/app?useSSL=false&socket=/run/a",
+            "postgres://h/app?application_name=a&lock_schema=b",
             "host=h port=1 dbname=app",
             "u:hunter2@tcp(h)/app",
         ] {
@@ -184,6 +244,48 @@ mod tests {
             assert_eq!(message.contains("comment"), has_hint, "{url}");
             assert!(!message.contains("hunter2"), "{message}");
         }
+    }
+
+    #[test]
+    fn comment_after_setting_is_ignored_with_a_warning() {
+        for url in [
+            "jdbc:mysql://h/app?useSSL=false",
+            "jdbc:mysql://h/app?useSSL=true",
+            "u:p@tcp(h)/app?tls=true",
+            "postgres://h/app?lock_schema=a&sslmode=require",
+            "redis://h?prefix=a&socket_timeout=5",
+            "sqlite:/a.db?fs=any",
+        ] {
+            for comment in [" # prod", "\t#prod", " ; see #12"] {
+                let text = format!("{url}{comment}");
+
+                assert_eq!(clean_url(&text).unwrap(), clean_url(url).unwrap());
+                assert!(url_warnings(&text)[0].contains("comment"), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn name_with_mark_is_kept_and_warns_only_if_ambiguous() {
+        for (url, warns) in [
+            ("postgres://h/app?application_name=worker #1", false),
+            ("postgres://h/app?application_name=worker # prod", true),
+            ("postgres://h/app?password=pass # word", false),
+            ("etcd+tls://h?ca=/srv/team #2/ca.pem", false),
+            ("sqlite:Team #2/locks.db", false),
+            ("sqlite:Team # 2/locks.db", true),
+            ("sqlite:Team %23 2/locks.db", false),
+        ] {
+            assert_eq!(clean_url(url).unwrap(), url);
+            assert_eq!(url_warnings(url).len(), usize::from(warns), "{url}");
+        }
+    }
+
+    #[test]
+    fn option_after_mark_still_selects_its_locks() {
+        let url = clean_url("redis://h?timeout=5 #x&prefix=a").unwrap();
+
+        assert_eq!(url, "redis://h?prefix=a");
     }
 
     #[test]

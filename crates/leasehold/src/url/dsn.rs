@@ -2,10 +2,12 @@
 //!
 //! Errors never repeat the whole text, since it may hold a password.
 
+use super::driver_options::translate_options;
 use super::known::is_known_option;
-use super::opt_out::{PREFER_TLS, parse_bool};
-use super::parse::{Url, is_same_option};
-use super::redact::{invalid_option, with_options};
+use super::libpq_tls::has_tls_variable;
+
+use super::parse::{Url, has_name, is_same_option};
+use super::redact::with_options;
 use super::scheme::Scheme;
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -17,13 +19,13 @@ const OPTION_SET: &AsciiSet = &LOGIN_SET.remove(b'/').remove(b',').remove(b':');
 ///
 /// # Errors
 /// Config, for a connection string that cannot be converted.
-pub(super) fn dsn_to_url(text: &str) -> Result<Option<String>, Error> {
+pub(super) fn dsn_to_url(text: &str, warnings: &mut Vec<String>) -> Result<Option<String>, Error> {
     match text.split_once(':') {
         Some((api, url)) if ["jdbc", "r2dbc"].contains(&&*api.to_ascii_lowercase()) => {
-            from_jdbc(url).map(Some)
+            from_jdbc(url, warnings).map(Some)
         }
         _ if is_libpq(text) => from_libpq(text, |name| std::env::var(name).ok()).map(Some),
-        _ => from_go_dsn(text).transpose(),
+        _ => Ok(from_go_dsn(text, warnings)),
     }
 }
 
@@ -60,76 +62,8 @@ fn move_login(text: &str, plus_is_space: bool) -> String {
     format!("{}{login}{}{fragment}", url.head, with_options(url.address, &options))
 }
 
-/// Options of JDBC and Go drivers that concern only the application's own statements and pools.
-#[rustfmt::skip]
-const DRIVER_OPTIONS: &[&str] = &[
-    "allowOldPasswords", "assumeMinServerVersion", "autosave", "cacheResultSetMetadata",
-    "cacheServerConfiguration", "characterSetResults", "checkConnLiveness", "columnsWithAlias",
-    "connectionCollation", "connectionTimeZone", "createDatabaseIfNotExist", "currentSchema",
-    "defaultFetchSize", "elideSetAutoCommits", "enabledTLSProtocols", "failOverReadOnly",
-    "hostRecheckSeconds", "loadBalanceHosts", "loggerLevel", "maintainTimeStats",
-    "maxAllowedPacket", "maxReconnects", "nullCatalogMeansCurrent", "nullNamePatternMatchesAll",
-    "permitMysqlScheme", "preferQueryMode", "preparedStatementCacheQueries", "rejectReadOnly",
-    "sessionVariables", "sql_mode", "stringtype", "targetServerType", "time_zone", "tinyInt1isBit",
-    "tlsVersions", "transaction_isolation", "useCursorFetch", "useJDBCCompliantTimezoneShift",
-    "useLegacyDatetimeCode", "useLocalSessionState", "x-migrations-table",
-];
-
-/// The boolean options by which drivers turn TLS on or off.
-const TLS_SWITCHES: [&str; 3] = ["useSSL", "requireSSL", "ssl"];
-
-/// Translates a driver's options. Keeps unknown ones, so that the engine can report them. With
-/// `prefers_tls`, the driver tries TLS unless an option says otherwise.
-fn translate_options(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Error> {
-    let all = || options.split('&').filter(|option| !option.is_empty());
-    let is_set = |name, value| {
-        all().any(|option| has_name(option, name) && parse_switch(option) == Some(value))
-    };
-    for name in ["useSSL", "requireSSL", "verifyServerCertificate"] {
-        let invalid = all().find(|option| has_name(option, name) && parse_switch(option).is_none());
-        if let Some((_, value)) = invalid.and_then(|option| option.split_once('=')) {
-            return Err(invalid_option(options, name, value, "true or false"));
-        }
-    }
-    let has_mode =
-        all().any(|option| ["ssl", "sslmode", "tls"].iter().any(|it| has_name(option, it)));
-    let is_decided = has_mode || is_set("useSSL", false);
-    // Connector/J treats this option on its own as `sslMode=VERIFY_CA`.
-    let demands_tls = TLS_SWITCHES.iter().any(|name| is_set(name, true))
-        || !is_decided && is_set("verifyServerCertificate", true);
-    let is_dropped = |option: &&str| {
-        let mut names = DRIVER_OPTIONS.iter().chain(&["useSSL", "requireSSL"]);
-        names.any(|name| has_name(option, name))
-            || ["ssl", "verifyServerCertificate"].iter().any(|name| has_name(option, name))
-                && parse_switch(option) == Some(true)
-    };
-    let kept = all().filter(|option| !is_dropped(option)).map(|option| {
-        let is_cleartext =
-            has_name(option, "allowCleartextPasswords") && parse_switch(option) == Some(true);
-        if is_cleartext { "enable_cleartext_plugin=true" } else { option }
-    });
-    let tls = match demands_tls {
-        true => Some("ssl=true"),
-        false => (prefers_tls && !is_decided).then_some(PREFER_TLS),
-    };
-    Ok(tls.into_iter().chain(kept).collect())
-}
-
-/// Reads a boolean option. Without a value, it is on.
-fn parse_switch(option: &str) -> Option<bool> {
-    match option.split_once('=') {
-        None | Some((_, "")) => Some(true),
-        Some((_, value)) => parse_bool(value),
-    }
-}
-
-/// True if libpq's environment configures TLS, which applies to a string without `sslmode`.
-fn has_tls_variable(env: impl Fn(&str) -> Option<String>) -> bool {
-    ["PGSSLMODE", "PGREQUIRESSL"].into_iter().filter_map(env).any(|value| !value.is_empty())
-}
-
-/// Reads what follows `from_jdbc:`.
-fn from_jdbc(text: &str) -> Result<String, Error> {
+/// Reads what follows `jdbc:`.
+fn from_jdbc(text: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let rest = match (&*scheme, rest.starts_with("//")) {
@@ -147,7 +81,8 @@ fn from_jdbc(text: &str) -> Result<String, Error> {
         || scheme == "postgresql" && !has_tls_variable(|name| std::env::var(name).ok());
     let query = Url::parse(&url).query;
     let base = &url[..url.len() - query.map_or(0, |options| options.len() + 1)];
-    let url = with_options(base, &translate_options(query.unwrap_or_default(), prefers_tls)?);
+    let options = translate_options(query.unwrap_or_default(), prefers_tls, warnings);
+    let url = with_options(base, &options);
     reject_split_password(&url)?;
     Ok(move_login(&url, true))
 }
@@ -173,7 +108,7 @@ pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
 
 /// Converts `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`. The password is percent-encoded only
 /// if the string begins with `mysql://`, as migration tools write it.
-fn from_go_dsn(text: &str) -> Option<Result<String, Error>> {
+fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
     let (is_encoded, dsn) = text.strip_prefix("mysql://").map_or((false, text), |dsn| (true, dsn));
     let lower = dsn.to_ascii_lowercase();
     let url = Url::parse(&lower);
@@ -198,10 +133,10 @@ fn from_go_dsn(text: &str) -> Option<Result<String, Error>> {
     let (database, options) = rest.split_once('?').unwrap_or((rest, ""));
     let socket = format!("socket={}", encode(address.as_bytes(), OPTION_SET));
     let host = if network == "unix" || address.is_empty() { "localhost" } else { address };
-    Some(translate_options(options, false).map(|mut options| {
-        options.extend((network == "unix").then_some(&*socket));
-        with_options(&format!("mysql://{login}{host}/{database}"), &options)
-    }))
+
+    let mut options = translate_options(options, false, warnings);
+    options.extend((network == "unix").then_some(&*socket));
+    Some(with_options(&format!("mysql://{login}{host}/{database}"), &options))
 }
 
 /// Splits `NETWORK(ADDRESS)/REST`.
@@ -326,10 +261,6 @@ fn libpq_pairs(mut text: &str) -> Option<Vec<(&str, String)>> {
         text = chars.as_str().trim_start();
     }
     Some(pairs)
-}
-
-fn has_name(option: &str, name: &str) -> bool {
-    is_same_option(option.split('=').next().unwrap_or_default(), name)
 }
 
 fn encode(bytes: &[u8], set: &'static AsciiSet) -> String {

@@ -2,7 +2,7 @@
 //!
 //! Different releases compare these texts, or their hashes, so they must never change.
 
-use super::opt_out::{is_legacy_dropped, is_prefer_tls};
+use super::opt_out::{UNVERIFIED_TLS, is_legacy_dropped, is_prefer_tls};
 use super::parse::{Url, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
@@ -74,7 +74,9 @@ impl Url<'_> {
 
 /// Removes the TLS options that released versions never saw.
 fn without_tls_options(url: &str) -> String {
-    filter_options(url, |option| !is_legacy_dropped(option) && !is_prefer_tls(option))
+    filter_options(url, |option| {
+        !is_legacy_dropped(option) && !is_prefer_tls(option) && *option != UNVERIFIED_TLS
+    })
 }
 
 fn filter_options(url: &str, is_kept: impl Fn(&&str) -> bool) -> String {

@@ -3,16 +3,18 @@
 mod clean;
 mod comment;
 mod credentials;
+mod driver_options;
 mod dsn;
 mod identity;
 pub(crate) mod known;
+pub(crate) mod libpq_tls;
 pub(crate) mod opt_out;
 mod parse;
 mod redact;
 mod scheme;
 pub(crate) mod settings;
 
-pub use clean::clean_url;
+pub use clean::{clean_url, url_warnings};
 pub(crate) use comment::with_comment_hint;
 pub use credentials::Credentials;
 pub(crate) use credentials::{CredentialSource, Provider};

@@ -1,5 +1,6 @@
 //! The options by which a user turns off the verification of a server's certificate.
 
+use super::libpq_tls::LibpqTls;
 use super::parse::{Url, is_same_option};
 use super::redact::invalid_option;
 use super::scheme::Scheme;
@@ -29,6 +30,7 @@ const OPT_OUTS: &[Setting] = &[
     ("sslmode", &["no-verify", "trust"], Verify::Nothing),
     ("ssl", &["no-verify", "{\"rejectunauthorized\":false}"], Verify::Nothing),
     ("tls", &["skip-verify"], Verify::Nothing),
+    ("useSSL", &["no-verify"], Verify::Nothing),
 ];
 
 /// Explicit demands to verify. Each cancels the opt-outs that would verify less.
@@ -55,6 +57,12 @@ const LEGACY_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_
 /// The option that tries TLS without verification, and uses plain text if the server has none.
 pub(super) const PREFER_TLS: &str = "sslmode=prefer";
 
+/// What a driver's `useSSL=yes` becomes: TLS is required, and is not verified.
+pub(super) const UNVERIFIED_TLS: &str = "useSSL=no-verify";
+
+/// The options that turn TLS on or off. As an opt-out, each also turns it on.
+pub(super) const TLS_MODE_OPTIONS: [&str; 4] = ["tls", "ssl", "sslmode", "useSSL"];
+
 /// True for the spellings of [`PREFER_TLS`].
 pub(crate) fn is_prefer_tls(option: &str) -> bool {
     let (name, value) = option.split_once('=').unwrap_or_default();
@@ -67,24 +75,35 @@ pub(super) fn parse_bool(value: &str) -> Option<bool> {
     if TRUTHY.contains(&&*value) { Some(true) } else { FALSY.contains(&&*value).then_some(false) }
 }
 
-/// Rejects a security option of other clients that would otherwise be dropped: one with an unknown
-/// value, and a demand for GSSAPI encryption.
-pub(super) fn check_dropped_option(query: &str, option: &str) -> Result<(), Error> {
+/// Rejects a `gssencmode` that may demand encryption, since the option is dropped.
+pub(super) fn reject_gssapi_demand(query: &str, option: &str) -> Result<(), Error> {
     let (name, given) = option.split_once('=').unwrap_or((option, ""));
     let value = given.split('#').next().unwrap_or_default().to_ascii_lowercase();
-    let expected = if is_same_option(name, "gssencmode") {
-        let remedy =
-            "disable or prefer, since GSSAPI encryption is not supported; use sslmode=verify-full";
-        Some(remedy).filter(|_| !["disable", "prefer", "allow"].contains(&&*value))
-    } else if !is_legacy_dropped(option) || parse_opt_out(option).or(parse_demand(option)).is_some()
+    if !is_same_option(name, "gssencmode") || ["", "disable", "prefer", "allow"].contains(&&*value)
     {
-        None
-    } else if is_same_option(name, "ssl_cert_reqs") {
-        Some("required, optional or none").filter(|_| !value.ends_with("optional") && value != "1")
-    } else {
-        Some("true or false")
+        return Ok(());
+    }
+
+    let remedy =
+        "disable or prefer, since GSSAPI encryption is not supported; use sslmode=verify-full";
+    Err(invalid_option(query, name, given, remedy))
+}
+
+/// Returns a warning for an opt-out of other clients with an unknown value. Such an option is
+/// dropped, which leaves verification on.
+pub(super) fn odd_value_warning(query: &str, option: &str) -> Option<String> {
+    if !is_legacy_dropped(option) || parse_opt_out(option).or(parse_demand(option)).is_some() {
+        return None;
+    }
+
+    let (name, given) = option.split_once('=').unwrap_or((option, ""));
+    let value = given.split('#').next().unwrap_or_default().to_ascii_lowercase();
+    let expected = match is_same_option(name, "ssl_cert_reqs") {
+        true if value.ends_with("optional") || value == "1" => return None,
+        true => "required, optional or none",
+        false => "true or false",
     };
-    expected.map_or(Ok(()), |it| Err(invalid_option(query, name, given, it)))
+    Some(format!("{}; the option is ignored", invalid_option(query, name, given, expected)))
 }
 
 /// Returns what is still verified if `NAME=VALUE` is an opt-out.
@@ -146,7 +165,7 @@ impl<'a> Url<'a> {
             let (name, value) = option.split_once('=').unwrap_or_default();
             let is_name = |known| is_same_option(known, name);
             let off_values = ["off", "false", "0", "disable", "disabled"];
-            (["tls", "ssl", "sslmode"].into_iter().any(is_name)
+            (TLS_MODE_OPTIONS.into_iter().any(is_name)
                 || scheme == Scheme::MySql && (is_name("sslaccept") || is_name("require_ssl")))
                 && !off_values.contains(&&*value.to_ascii_lowercase())
         };
@@ -172,8 +191,14 @@ impl<'a> Url<'a> {
     }
 
     /// Returns a warning if the URL turns off the verification of the server's certificate, or
-    /// tries to on a connection without TLS.
+    /// tries to on a connection without TLS. For PostgreSQL, libpq's variables count too.
     pub fn tls_warning(&self) -> Option<String> {
+        if let Some(demand) = LibpqTls::for_url(self).unverified_demand {
+            return Some(format!(
+                "the server's certificate is not verified ({demand}), so anyone on the network path can pose as the server and read the password; to verify it, set PGSSLMODE=verify-full and name its CA with PGSSLROOTCERT"
+            ));
+        }
+
         let (verify, option) = self.opt_out()?;
         if let Some(remedy) = self.missing_tls() {
             return Some(format!(
@@ -194,7 +219,7 @@ impl<'a> Url<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::url::clean_url;
+    use crate::url::{clean_url, url_warnings};
 
     #[test]
     fn only_explicit_opt_outs_weaken_verification() {
@@ -223,6 +248,36 @@ mod tests {
         ] {
             let clean = clean_url(url).unwrap();
             assert_eq!(Url::parse(&clean).opt_out().map(|(verify, _)| verify), expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn odd_value_is_ignored_with_a_warning() {
+        for (text, option) in [
+            ("redis://h", "ssl_cert_reqs="),
+            ("rediss://h", "ssl_cert_reqs=nope"),
+            ("rediss://h", "ssl_check_hostname=None"),
+            ("mysql+tls://h/d", "skip_verify"),
+        ] {
+            let url = format!("{text}?{option}");
+
+            let warnings = url_warnings(&url);
+
+            assert_eq!(clean_url(&url).unwrap(), text);
+            assert!(warnings.len() == 1 && warnings[0].ends_with("is ignored"), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn valid_value_causes_no_warning() {
+        for url in [
+            "rediss://h?ssl_cert_reqs=CERT_OPTIONAL",
+            "rediss://h?ssl_cert_reqs=required&ssl_check_hostname=True",
+            "redis://h?skip_verify=false",
+            "postgres://h/d?sslmode=disable&gssencmode=",
+        ] {
+            clean_url(url).unwrap();
+            assert_eq!(url_warnings(url), Vec::<String>::new(), "{url}");
         }
     }
 

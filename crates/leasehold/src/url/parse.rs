@@ -143,6 +143,11 @@ pub(crate) fn is_same_option(left: &str, right: &str) -> bool {
     letters(left).eq(letters(right))
 }
 
+/// True if `NAME=VALUE` has this name, in any spelling.
+pub(super) fn has_name(option: &str, name: &str) -> bool {
+    is_same_option(option.split('=').next().unwrap_or_default(), name)
+}
+
 /// Returns the path from its drive letter on, if it has one: `/C:/a` is how URLs write `C:/a`.
 pub(crate) fn from_drive(path: &str) -> Option<&str> {
     let path = path.strip_prefix('/').unwrap_or(path);

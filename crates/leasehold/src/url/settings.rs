@@ -1,7 +1,9 @@
 //! The decoded settings in the URL of a database: login, hosts, options and TLS.
 
 use super::clean::clean_url;
-use super::opt_out::{is_legacy_dropped, is_prefer_tls, parse_demand, parse_opt_out};
+use super::opt_out::{
+    TLS_MODE_OPTIONS, is_legacy_dropped, is_prefer_tls, parse_demand, parse_opt_out,
+};
 use super::parse::{Url, is_same_option};
 use super::redact::{invalid_option, unknown_option};
 use crate::error::Error;
@@ -60,7 +62,7 @@ impl StoreUrl {
             if parse_opt_out(option).is_some() {
                 let is_name = |known| is_same_option(known, name);
                 // Prisma encrypts a connection to MySQL once `sslaccept` is there.
-                parsed.implies_tls |= ["tls", "ssl", "sslmode"].into_iter().any(is_name)
+                parsed.implies_tls |= TLS_MODE_OPTIONS.into_iter().any(is_name)
                     || is_name("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
                 continue;
             }
@@ -111,8 +113,7 @@ impl StoreUrl {
     /// # Errors
     /// Config, for certificates that would not be used.
     pub(crate) fn wants_tls(&self, requested: bool) -> Result<bool, Error> {
-        let is_on = self.is_on("tls")? | self.is_on("ssl")?;
-        let encrypted = is_on || requested || self.implies_tls || self.scheme.ends_with("+tls");
+        let encrypted = self.turns_tls_on()? || requested;
         if let Some(name) = CERT_OPTIONS.iter().find(|name| !encrypted && self.get(name).is_some())
         {
             let scheme = self.scheme.replace("postgresql", "postgres");
@@ -128,6 +129,12 @@ impl StoreUrl {
             return Err(Error::config("a client certificate needs both options, cert and key"));
         }
         Ok(encrypted)
+    }
+
+    /// True if the scheme, `tls=on`, `ssl=true` or an opt-out such as `tls=skip-verify` does so.
+    pub(super) fn turns_tls_on(&self) -> Result<bool, Error> {
+        let is_on = self.is_on("tls")? | self.is_on("ssl")?;
+        Ok(is_on || self.implies_tls || self.scheme.ends_with("+tls"))
     }
 
     fn is_on(&self, name: &str) -> Result<bool, Error> {
@@ -165,7 +172,6 @@ impl StoreUrl {
 
     /// Returns the path of the CA file, if any. PostgreSQL and MySQL clients use other option
     /// names.
-    #[cfg(feature = "tls")]
     pub(crate) fn ca_file(&self) -> Option<&str> {
         ["ca", "sslrootcert", "ssl-ca"].iter().find_map(|name| self.get(name))
     }

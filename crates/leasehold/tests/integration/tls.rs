@@ -288,6 +288,14 @@ async fn mysql_verifies_tls_server() {
     server.query("CREATE DATABASE app");
     check_verification(&format!("mysql+tls://root@localhost:{}/app?ca={ca}", server.port())).await;
 
+    // As in Connector/J, this spelling encrypts without verification.
+    let jdbc = format!("jdbc:mysql://127.0.0.1:{}/app?user=tls_only", server.port());
+    server.query("CREATE USER tls_only REQUIRE SSL; GRANT ALL ON app.* TO tls_only");
+    let client = Client::connect(&format!("{jdbc}&useSSL=yes")).await.unwrap();
+    assert!(client.warnings()[0].contains("is not verified"), "{:?}", client.warnings());
+    let (_, message) = open_error(&format!("{jdbc}&useSSL=true")).await;
+    assert!(message.contains("certificate"), "{message}");
+
     // The certificate that MySQL generates for itself matches no host.
     let addr = format!("127.0.0.1:{}/app", server.port());
     let (_, message) = open_error(&format!("mysql://root@{addr}?ssl-mode=REQUIRED&ca={ca}")).await;
@@ -378,14 +386,16 @@ async fn requested_encryption_is_never_ignored() {
         ("jdbc:mariadb://HOST/d?verifyServerCertificate=true", "TLS"),
         ("jdbc:mariadb://HOST/d?sslMode=verify-full", "TLS"),
         ("jdbc:mariadb://HOST/d?sslMode=trust", "TLS"),
-        ("jdbc:mariadb://HOST/d?useSsl=ture", "invalid useSSL"),
+        ("jdbc:mariadb://HOST/d?useSsl=ture", "TLS"),
         ("jdbc:mysql://HOST/d", "TLS"),
         ("jdbc:mysql://HOST/d?useSSL=false", "plain"),
         ("jdbc:mysql://HOST/d?sslMode=DISABLED", "plain"),
+        ("jdbc:mysql://HOST/d?useSSL=yes&sslMode=DISABLED", "plain"),
+        ("jdbc:mariadb://HOST/d?useSSL=true # prod", "TLS"),
         ("u:p@tcp(HOST)/d", "plain"),
         ("u:p@tcp(HOST)/d?tls=preferred", "TLS"),
         ("mysql://HOST/d?tls=off&ssl=true", "TLS"),
-        ("mysql://HOST/d?skip_verify=maybe", "invalid skip_verify"),
+        ("mysql+tls://HOST/d?skip_verify=maybe", "TLS"),
         ("postgres://HOST/d", "plain"),
         ("postgres://HOST/d?sslnegotiation=direct", "needs TLS"),
         ("jdbc:postgresql://HOST/d", "TLS"),

@@ -42,12 +42,12 @@ impl ClientPool {
     pub fn key(&self, hello: &HelloRequest, pid: Option<i32>) -> Result<ClientKey, Error> {
         let mut store = StoreOptions { quiet: true, ..self.defaults.clone() };
         if let Some(url) = &hello.url {
-            let url = clean_url(url)?;
-            if is_relative(&url) {
+            if is_relative(&clean_url(url)?) {
                 let msg = "the agent runs in another directory: write the whole path after sqlite:";
                 return Err(Error::config(msg));
             }
-            (store.url, store.url_file) = (Some(url), None);
+            store.url = Some(url.clone());
+            store.url_file = None;
         }
         store.fallback = hello.fallback.clone().or(store.fallback);
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;

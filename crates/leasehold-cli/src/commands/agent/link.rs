@@ -147,7 +147,7 @@ impl StoreLink {
         };
         match result {
             Ok(client) => drop(self.connected.set(ConnectedClient {
-                store_warnings: RefCell::new(client.warnings()),
+                store_warnings: RefCell::new(store.warnings_with(&client)),
                 client,
                 mismatches,
                 warned_about_name: Cell::new(false),

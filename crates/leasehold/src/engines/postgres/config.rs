@@ -7,9 +7,9 @@ use super::tls::Tls;
 use crate::error::Error;
 use crate::net::{Verify, dial};
 use crate::runtime::system::user_paths;
-use crate::url::opt_out::is_prefer_tls;
+use crate::url::libpq_tls::{LibpqTls, SSL_MODES};
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
-use crate::url::{CredentialSource, Credentials, invalid_option};
+use crate::url::{CredentialSource, Credentials};
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -104,22 +104,24 @@ impl Target {
         let mut parsed = StoreUrl::parse(url, OPTIONS)?;
         parsed.reject_unknown("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
         let env = |name: &str| env(name).filter(|value| !value.is_empty());
-        let tls_variables = add_tls_variables(&mut parsed, env)?;
-        let add_env_hint = |error| with_env_hint(error, &tls_variables);
         check_values(&parsed)?;
-        let encrypted = parsed.wants_tls(
-            wants_tls(parsed.get("sslmode")).ok_or_else(|| parsed.invalid("sslmode", SSL_MODES))?,
-        )?;
+
+        let libpq = LibpqTls::apply(&mut parsed, env)?;
+        let add_env_hint = |error| with_env_hint(error, &libpq.requirements);
+        let mode = parsed.get("sslmode");
+        let is_requested = wants_tls(mode).ok_or_else(|| parsed.invalid("sslmode", SSL_MODES))?;
+        let encrypted = parsed.wants_tls(is_requested)?;
         parsed.prefers_tls &= !encrypted && cfg!(feature = "tls");
         if parsed.prefers_tls {
             parsed.verify = Verify::Nothing;
         }
+
         let passfile = parsed.get("passfile").map(str::to_owned).or_else(|| env("PGPASSFILE"));
         let password_file = passfile.or_else(|| user_paths::pgpass(env)).map(Into::into);
         let mut common = common_config(&parsed, env).ok_or_else(invalid_url)?;
         configure_tls(&mut common, &parsed, encrypted).map_err(add_env_hint)?;
         let mut hosts = parse_hosts(&parsed, &common).ok_or_else(invalid_url)?;
-        hosts.iter_mut().for_each(|host| host.tls_variables.clone_from(&tls_variables));
+        hosts.iter_mut().for_each(|host| host.tls_variables.clone_from(&libpq.requirements));
         // Other programs also use the option `schema`, for their own tables.
         let option = if parsed.get("lock_schema").is_some() { "lock_schema" } else { "schema" };
         let schema = parsed.get(option).unwrap_or("leasehold");
@@ -129,7 +131,7 @@ impl Target {
         let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT_USER));
         #[cfg(feature = "tls")]
         let tls = (encrypted || parsed.prefers_tls)
-            .then(|| Tls::from_url(&parsed).map_err(add_env_hint))
+            .then(|| Tls::from_url(&parsed, &libpq).map_err(add_env_hint))
             .transpose()?;
         #[cfg(not(feature = "tls"))]
         if encrypted {
@@ -178,54 +180,6 @@ impl Target {
         }
         host
     }
-}
-
-/// Applies libpq's environment variables for encryption. The URL's options override them. Returns
-/// those that impose a requirement, as `NAME=VALUE`.
-fn add_tls_variables(
-    parsed: &mut StoreUrl,
-    env: impl Fn(&str) -> Option<String>,
-) -> Result<Vec<String>, Error> {
-    if env("PGGSSENCMODE").is_some_and(|mode| !["disable", "prefer"].contains(&&*mode))
-        && !parsed.specifies_tls()
-    {
-        return Err(Error::config(
-            "PGGSSENCMODE requires GSSAPI encryption, which is not supported: add sslmode=verify-full or sslmode=disable to the URL",
-        ));
-    }
-    let mut requirements = Vec::new();
-    if let Some(binding) = env("PGCHANNELBINDING") {
-        if parsed.get("channel_binding").is_none() && !["disable", "prefer"].contains(&&*binding) {
-            requirements.push(format!("PGCHANNELBINDING={binding}"));
-        }
-        parsed.set_default("channel_binding", binding);
-    }
-    let legacy = env("PGREQUIRESSL").filter(|it| it == "1").map(|_| "require".to_owned());
-    let Some(mode) = env("PGSSLMODE").or(legacy).filter(|_| !parsed.specifies_tls()) else {
-        return Ok(requirements);
-    };
-    if is_prefer_tls(&format!("sslmode={mode}")) {
-        parsed.prefers_tls = true;
-        return Ok(requirements);
-    }
-    let requirement =
-        env("PGSSLMODE").map_or("PGREQUIRESSL=1".to_owned(), |it| format!("PGSSLMODE={it}"));
-    if mode == "no-verify" {
-        parsed.verify = Verify::Nothing;
-        parsed.set_default("sslmode", "require".to_owned());
-        requirements.push(requirement);
-        return Ok(requirements);
-    }
-    if wants_tls(Some(&mode)).ok_or_else(|| invalid_option("", "PGSSLMODE", &mode, SSL_MODES))? {
-        requirements.push(requirement);
-        for (option, name) in
-            [("sslrootcert", "PGSSLROOTCERT"), ("sslcert", "PGSSLCERT"), ("sslkey", "PGSSLKEY")]
-        {
-            env(name).into_iter().for_each(|file| parsed.set_default(option, file));
-        }
-    }
-    parsed.set_default("sslmode", mode);
-    Ok(requirements)
 }
 
 /// Adds a hint to a TLS error that names the environment variables that required TLS.
@@ -383,8 +337,6 @@ impl Host {
     }
 }
 
-const SSL_MODES: &str = "disable, prefer, require, verify-ca or verify-full";
-
 const SCHEMA_NAMES: &str =
     "1 to 63 of a-z, 0-9 and _, with no leading digit; ?lock_schema=leasehold selects the default";
 
@@ -511,7 +463,14 @@ mod tests {
             ("sslmode=require", "PGSSLMODE=disable", Ok(SslMode::Require)),
             ("", "PGSSLMODE=verify_all", Err("invalid PGSSLMODE")),
             ("", "PGGSSENCMODE=require", Err("GSSAPI")),
-            ("", "PGCHANNELBINDING=require", Err("sets PGCHANNELBINDING=require")),
+            ("sslmode=prefer", "PGGSSENCMODE=require", Err("GSSAPI")),
+            ("sslmode=disable", "PGGSSENCMODE=require", Err("GSSAPI")),
+            ("sslmode=require", "PGGSSENCMODE=require", Ok(SslMode::Require)),
+            ("", "PGGSSENCMODE=disable", Ok(SslMode::Disable)),
+            ("", "PGSSLROOTCERT=system", Ok(SslMode::Require)),
+            ("", "PGCHANNELBINDING=require", Ok(SslMode::Require)),
+            ("", "PGCHANNELBINDING=prefer", Ok(SslMode::Disable)),
+            ("sslmode=disable", "PGCHANNELBINDING=require", Err("sets PGCHANNELBINDING=require")),
             ("", "PGCHANNELBINDING=yes", Err("sets PGCHANNELBINDING=yes")),
         ] {
             let (name, value) = assignment.split_once('=').unwrap();

@@ -144,16 +144,25 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
     mapped.caused_by(cause)
 }
 
-/// True if the handshake has failed, or `pg_hba.conf` has no entry for an encrypted connection.
-/// With `sslmode=prefer`, libpq then tries plain text.
+/// True if the handshake has failed, or the server has rejected the login over TLS. With
+/// `sslmode=prefer`, libpq then tries plain text, for which `pg_hba.conf` may have another rule.
 #[cfg(feature = "tls")]
 pub(super) fn rejects_tls(error: &PgError) -> bool {
-    let lacks_hba_entry = |response: &DbError| {
-        *response.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION
-            && response.message().contains("SSL")
-    };
+    // With TLS 1.3, a server rejects a client certificate after the handshake, and may have closed
+    // the connection before the client reads the reason.
+    let kind = dial::root_cause(error).kind();
+    let was_closed = matches!(kind, io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
+
     error.to_string() == "error performing TLS handshake"
-        || error.as_db_error().is_some_and(lacks_hba_entry)
+        || tls::is_rejection(error, false)
+        || was_closed
+        || error.code().is_some_and(|state| state.code().starts_with("28"))
+}
+
+/// True if `pg_hba.conf` admits no client without TLS.
+#[cfg(feature = "tls")]
+pub(super) fn rejects_plain_text(error: &PgError) -> bool {
+    error.as_db_error().is_some_and(|response| response.message().contains("no encryption"))
 }
 
 /// True if the failure is due to TLS, and not to the network.

@@ -284,15 +284,28 @@ impl PgOpener {
         if let Some(tls) = &self.target.tls
             && config.get_ssl_mode() != SslMode::Disable
         {
-            match config.connect(tls.clone()).await {
+            let tls_error = match config.connect(tls.clone()).await {
                 Ok((client, connection)) => {
                     return Ok((client, Arc::clone(self).io_task(connection)));
                 }
-                Err(error)
-                    if config.get_ssl_mode() == SslMode::Prefer && errors::rejects_tls(&error) => {}
-                Err(error) => return Err(error),
+                Err(error) => error,
+            };
+            if config.get_ssl_mode() != SslMode::Prefer || !errors::rejects_tls(&tls_error) {
+                return Err(tls_error);
             }
+
+            // If the server requires TLS, the first attempt has the cause, such as a wrong password.
+            return self.connect_in_plain_text(config).await.map_err(|error| {
+                if errors::rejects_plain_text(&error) { tls_error } else { error }
+            });
         }
+        self.connect_in_plain_text(config).await
+    }
+
+    async fn connect_in_plain_text(
+        self: &Arc<Self>,
+        config: &Config,
+    ) -> Result<(Client, IoTask), tokio_postgres::Error> {
         let (client, connection) = config.connect(NoTls).await?;
         Ok((client, Arc::clone(self).io_task(connection)))
     }

@@ -3,10 +3,11 @@
 use crate::error::Error;
 use crate::net::Verify;
 use crate::net::tls::{Roots, X509, client_config};
+use crate::url::libpq_tls::LibpqTls;
 use crate::url::settings::StoreUrl;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
 use rustls::pki_types::{InvalidDnsNameError, ServerName, alg_id};
-use rustls::{ClientConfig, SupportedCipherSuite};
+use rustls::{ClientConfig, ProtocolVersion, SupportedCipherSuite};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub(super) struct Tls {
     config: Arc<ClientConfig>,
     /// True if the login must be bound to the server's certificate.
     binds_channel: bool,
+    requires_tls13: bool,
 }
 
 pub(super) struct Connector {
@@ -35,20 +37,25 @@ pub(super) struct Stream<S> {
 
 impl Tls {
     /// Fails if a certificate or key file cannot be used.
-    pub(super) fn from_url(url: &StoreUrl) -> Result<Tls, Error> {
+    pub(super) fn from_url(url: &StoreUrl, libpq: &LibpqTls) -> Result<Tls, Error> {
         let mode = url.get("sslmode").unwrap_or_default();
         let roots = match url.ca_file() {
             // As in `psql`.
             Some("system") if url.get("ca").is_none() => Roots::System,
+            Some(file) if libpq.adds_system_roots => Roots::FileAndSystem(file),
             file => file.into(),
         };
         let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
         let verify = url.verify.min(if any_host { Verify::Chain } else { Verify::All });
-        let mut config = client_config(roots, verify, url.client_cert())?;
+
+        let from_env = libpq.client_cert.as_ref().map(|(cert, key)| (&**cert, &**key));
+        let mut config = client_config(roots, verify, url.client_cert().or(from_env))?;
         if url.get("sslnegotiation") == Some("direct") {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }
-        Ok(Tls { config, binds_channel: url.get("channel_binding") == Some("require") })
+
+        let binds_channel = url.get("channel_binding") == Some("require");
+        Ok(Tls { config, binds_channel, requires_tls13: libpq.requires_tls13 })
     }
 }
 
@@ -69,8 +76,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
-            let Connector { tls: Tls { config, binds_channel }, host } = self;
+            let Connector { tls: Tls { config, binds_channel, requires_tls13 }, host } = self;
             let inner = TlsConnector::from(config).connect(host, stream).await?;
+
+            // Nothing has been sent over the connection yet.
+            if requires_tls13
+                && inner.get_ref().1.protocol_version() != Some(ProtocolVersion::TLSv1_3)
+            {
+                return Err(io::Error::other("the server does not support TLS 1.3"));
+            }
             Ok(Stream { inner, binds_channel })
         })
     }

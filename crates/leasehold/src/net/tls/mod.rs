@@ -26,6 +26,8 @@ pub(crate) enum Roots<'a> {
     SystemIfAny,
     /// The path of a PEM file.
     File(&'a str),
+    /// A PEM file, and the system's roots if there are any.
+    FileAndSystem(&'a str),
     Text(Pem<'a>),
 }
 
@@ -122,6 +124,10 @@ pub(crate) fn build_verifier(
             system_root_store().map_or_else(|_| empty(), |it| CertificateVerifier::new(it, verify))
         }
         Roots::File(origin) => from_pem(Pem { text: &read_file("certificates", origin)?, origin })?,
+        Roots::FileAndSystem(origin) => {
+            let text = read_file("certificates", origin)?;
+            from_pem(Pem { text: &text, origin })?.with_authorities(system_roots())
+        }
         Roots::Text(pem) => from_pem(pem)?,
     };
     verifier.name = name;

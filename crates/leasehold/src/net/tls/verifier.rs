@@ -51,6 +51,15 @@ impl CertificateVerifier {
         Ok(CertificateVerifier { trusted, ..CertificateVerifier::new(authorities, verify) })
     }
 
+    /// Also trusts the certificates that `roots` have signed.
+    pub(super) fn with_authorities(
+        mut self,
+        roots: Vec<CertificateDer<'static>>,
+    ) -> CertificateVerifier {
+        self.authorities.add_parsable_certificates(roots);
+        self
+    }
+
     /// True if a certificate that WebPKI rejects is in the CA file, or is a trusted version 1 one.
     fn is_trusted_anyway(
         &self,

@@ -27,6 +27,11 @@ pub(crate) fn pgpass(env: impl Fn(&str) -> Option<String>) -> Option<String> {
     Some(home_dir(env)? + "/.pgpass")
 }
 
+/// The directory of libpq's default certificates.
+pub(crate) fn libpq_dir(env: impl Fn(&str) -> Option<String>) -> Option<String> {
+    Some(home_dir(env)? + "/.postgresql")
+}
+
 /// True if libpq would read a password file with this metadata.
 pub(crate) fn is_private(file: &Metadata) -> bool {
     file.permissions().mode() & 0o077 == 0

@@ -25,6 +25,11 @@ pub(crate) fn pgpass(env: impl Fn(&str) -> Option<String>) -> Option<String> {
     Some(config_dir(env)? + r"\postgresql\pgpass.conf")
 }
 
+/// The directory of libpq's default certificates.
+pub(crate) fn libpq_dir(env: impl Fn(&str) -> Option<String>) -> Option<String> {
+    Some(config_dir(env)? + r"\postgresql")
+}
+
 /// True if libpq would read a password file with this metadata. On Windows it checks nothing.
 pub(crate) fn is_private(_: &Metadata) -> bool {
     true

@@ -1,0 +1,287 @@
+//! Applies libpq's TLS variables and default files to the options of a PostgreSQL URL.
+//!
+//! The rules are those of <https://www.postgresql.org/docs/current/libpq-ssl.html>, except that a
+//! URL that itself turns TLS on always verifies the server.
+
+use super::opt_out::is_prefer_tls;
+use super::parse::Url;
+use super::redact::invalid_option;
+use super::scheme::Scheme;
+use super::settings::StoreUrl;
+use crate::error::Error;
+use crate::net::Verify;
+use crate::runtime::system::user_paths;
+use std::path::Path;
+
+/// The valid values of `sslmode`, for messages.
+pub(crate) const SSL_MODES: &str = "disable, prefer, require, verify-ca or verify-full";
+
+/// Reads an environment variable. An empty one counts as unset.
+type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The effects of the environment that the URL's options cannot express.
+#[derive(Default)]
+pub(crate) struct LibpqTls {
+    /// The variables that impose a requirement, as `NAME=VALUE`, for error messages.
+    pub(crate) requirements: Vec<String>,
+    /// The setting that demands encryption, if nothing verifies the server.
+    pub(crate) unverified_demand: Option<String>,
+    /// True if the system's root certificates are trusted beside those of `sslrootcert`.
+    pub(crate) adds_system_roots: bool,
+    /// The files of the client's certificate and of its key, if the URL names none.
+    pub(crate) client_cert: Option<(String, String)>,
+    pub(crate) requires_tls13: bool,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl LibpqTls {
+    /// Returns the effects of this process's environment on `url`. There are none for another
+    /// store, or for invalid settings, which the engine reports.
+    pub(crate) fn for_url(url: &Url<'_>) -> LibpqTls {
+        #[rustfmt::skip]
+        const OPTIONS: &[&str] = &[
+            "ca", "cert", "channel_binding", "host", "key", "ssl", "sslaccept", "sslcert", "sslkey",
+            "sslmode", "sslrootcert", "tls",
+        ];
+        if url.scheme() != Some(Scheme::Postgres) {
+            return LibpqTls::default();
+        }
+
+        let parsed = StoreUrl::parse(&format!("{}{}", url.head, url.tail), OPTIONS);
+        let env = |name: &str| std::env::var(name).ok();
+        parsed.and_then(|mut parsed| LibpqTls::apply(&mut parsed, env)).unwrap_or_default()
+    }
+
+    /// Completes the options of `url` from the environment. Those that it has take precedence.
+    ///
+    /// # Errors
+    /// Config, for an unknown `PGSSLMODE`, and for a demand that would end in plain text.
+    pub(crate) fn apply(
+        url: &mut StoreUrl,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<LibpqTls, Error> {
+        let env = &|name: &str| env(name).filter(|value| !value.is_empty());
+        let mut tls = LibpqTls::default();
+        let is_required_by_url = requires_tls(url)?;
+
+        let mode_demand = tls.apply_mode(url, env)?;
+        let binding_demand = tls.apply_channel_binding(url, env)?;
+        let is_required = requires_tls(url)?;
+        if demands_gssapi(env) && !is_required {
+            return Err(Error::config(
+                "PGGSSENCMODE requires GSSAPI encryption, which is not supported: add sslmode=verify-full to the URL, or unset the variable",
+            ));
+        }
+
+        // A Unix socket has no TLS.
+        if !(is_required || url.prefers_tls) || has_only_sockets(url) {
+            return Ok(tls);
+        }
+
+        if let Some(demand) = mode_demand.or(binding_demand) {
+            tls.apply_roots(url, demand, env);
+        } else if is_required_by_url {
+            tls.apply_roots_to_verifying_url(url, env);
+        }
+        // A server may reject a certificate that is meant for another one, so a URL that worked
+        // without the default file must not start to use it.
+        tls.apply_client_cert(url, !is_required_by_url, env);
+        tls.apply_restrictions(env);
+        Ok(tls)
+    }
+
+    /// Sets `sslmode`, unless the URL decides on TLS. Returns the variable that demands TLS.
+    fn apply_mode(&mut self, url: &mut StoreUrl, env: Env<'_>) -> Result<Option<String>, Error> {
+        if url.specifies_tls() {
+            return Ok(None);
+        }
+        let Some((mode, variable)) = mode_from(env) else {
+            url.prefers_tls = has_tls_variable(env);
+            return Ok(None);
+        };
+
+        match &*mode.to_ascii_lowercase() {
+            "disable" => return Ok(None),
+            _ if is_prefer_tls(&format!("sslmode={mode}")) => {
+                url.prefers_tls = true;
+                return Ok(None);
+            }
+            // This mode is from node-postgres.
+            "no-verify" => {
+                url.verify = Verify::Nothing;
+                url.set_default("sslmode", "require".to_owned());
+            }
+            mode @ ("require" | "verify-ca" | "verify-full") => {
+                url.set_default("sslmode", mode.to_owned());
+            }
+            _ => return Err(invalid_option("", "PGSSLMODE", &mode, SSL_MODES)),
+        }
+        self.requirements.push(variable.clone());
+        Ok(Some(variable))
+    }
+
+    /// Returns the setting that demands TLS, if only channel binding does.
+    fn apply_channel_binding(
+        &mut self,
+        url: &mut StoreUrl,
+        env: Env<'_>,
+    ) -> Result<Option<String>, Error> {
+        let mut demand = "channel_binding=require".to_owned();
+        if let Some(binding) = env("PGCHANNELBINDING")
+            && url.get("channel_binding").is_none()
+        {
+            demand = format!("PGCHANNELBINDING={binding}");
+            if !["disable", "prefer"].contains(&&*binding) {
+                self.requirements.push(demand.clone());
+            }
+            url.set_default("channel_binding", binding);
+        }
+
+        if url.get("channel_binding") != Some("require") || !url.prefers_tls || requires_tls(url)? {
+            return Ok(None);
+        }
+        url.set_default("sslmode", "require".to_owned());
+        Ok(Some(demand))
+    }
+
+    /// As in libpq, `require` verifies the chain if there is a root certificate, and else nothing.
+    fn apply_roots(&mut self, url: &mut StoreUrl, demand: String, env: Env<'_>) {
+        // `sslaccept=strict` is the URL's own demand to verify.
+        let is_lenient = url.get("sslmode") == Some("require") && url.get("sslaccept").is_none();
+        let named = env("PGSSLROOTCERT");
+        let file = match named {
+            Some(file) if is_lenient => Some(file).filter(|file| file == "system" || exists(file)),
+            Some(file) => Some(file),
+            None => default_file("root.crt", env),
+        };
+        if let Some(file) = file.filter(|_| url.ca_file().is_none()) {
+            url.set_default("sslrootcert", file);
+        }
+
+        let has_opt_out = url.verify == Verify::Nothing;
+        match url.ca_file() {
+            _ if !is_lenient => {}
+            None => url.verify = Verify::Nothing,
+            Some("system") => {}
+            Some(_) => url.verify = url.verify.min(Verify::Chain),
+        }
+        if url.verify == Verify::Nothing && (is_lenient || !has_opt_out) {
+            self.unverified_demand = Some(demand);
+        }
+    }
+
+    /// Without a root certificate, such a URL verifies against the system's roots.
+    fn apply_roots_to_verifying_url(&mut self, url: &mut StoreUrl, env: Env<'_>) {
+        if url.ca_file().is_some() {
+            return;
+        }
+
+        if let Some(file) = env("PGSSLROOTCERT") {
+            if exists(&file) {
+                self.requirements.push(format!("PGSSLROOTCERT={file}"));
+                url.set_default("sslrootcert", file);
+            }
+        } else if let Some(file) = default_file("root.crt", env) {
+            // The file may be meant for another server. But `verify-ca` with a file accepts any
+            // host name, which would let every site with a public certificate pose as this one.
+            let mode = url.get("sslmode").unwrap_or_default();
+            self.adds_system_roots = !mode.eq_ignore_ascii_case("verify-ca");
+            url.set_default("sslrootcert", file);
+        }
+    }
+
+    /// As in libpq, a missing certificate is no error: the server may not ask for one.
+    fn apply_client_cert(&mut self, url: &StoreUrl, uses_default: bool, env: Env<'_>) {
+        let is_in_url = ["cert", "sslcert", "key", "sslkey"].iter().any(|it| url.get(it).is_some());
+        if is_in_url || env("PGSSLCERTMODE").is_some_and(|mode| mode == "disable") {
+            return;
+        }
+
+        let default = || default_file("postgresql.crt", env).filter(|_| uses_default);
+        let Some(cert) = env("PGSSLCERT").or_else(default).filter(|file| exists(file)) else {
+            return;
+        };
+        let key = env("PGSSLKEY").or_else(|| default_file("postgresql.key", env));
+        let Some(key) = key.filter(|key| is_usable(&cert, key)) else {
+            self.warnings.push(format!(
+                "the client certificate {cert} is not used, since it has no matching unencrypted key: name the key with PGSSLKEY"
+            ));
+            return;
+        };
+
+        self.client_cert = Some((cert, key));
+    }
+
+    fn apply_restrictions(&mut self, env: Env<'_>) {
+        let min_version = env("PGSSLMINPROTOCOLVERSION");
+        if let Some(version) = min_version.filter(|it| it.eq_ignore_ascii_case("TLSv1.3")) {
+            self.requires_tls13 = true;
+            self.requirements.push(format!("PGSSLMINPROTOCOLVERSION={version}"));
+        }
+
+        let mut lists = ["PGSSLCRL", "PGSSLCRLDIR"].into_iter().filter_map(env);
+        if let Some(list) = lists.find(|it| exists(it)).or_else(|| default_file("root.crl", env)) {
+            self.warnings.push(format!(
+                "the revocation list {list} is not checked, so a revoked certificate is accepted"
+            ));
+        }
+    }
+}
+
+/// True if a variable asks for encryption. It then decides the mode of a URL that has none.
+pub(super) fn has_tls_variable(env: impl Fn(&str) -> Option<String>) -> bool {
+    let env = &|name: &str| env(name).filter(|value| !value.is_empty());
+    let names = ["PGSSLMODE", "PGREQUIRESSL", "PGSSLROOTCERT", "PGSSLCERT"];
+
+    names.into_iter().any(|name| env(name).is_some())
+        || env("PGCHANNELBINDING").is_some_and(|binding| binding == "require")
+}
+
+/// Returns the mode that the environment selects, and the variable as `NAME=VALUE`.
+fn mode_from(env: Env<'_>) -> Option<(String, String)> {
+    if let Some(mode) = env("PGSSLMODE") {
+        return Some((mode.clone(), format!("PGSSLMODE={mode}")));
+    }
+    if let Some(value) = env("PGREQUIRESSL").filter(|value| value.starts_with('1')) {
+        return Some(("require".to_owned(), format!("PGREQUIRESSL={value}")));
+    }
+    let roots = env("PGSSLROOTCERT").filter(|roots| roots == "system")?;
+    Some(("verify-full".to_owned(), format!("PGSSLROOTCERT={roots}")))
+}
+
+fn demands_gssapi(env: Env<'_>) -> bool {
+    env("PGGSSENCMODE").is_some_and(|mode| !["disable", "prefer"].contains(&&*mode))
+}
+
+/// True if the options so far rule out plain text. The engine rejects an unknown `sslmode`.
+fn requires_tls(url: &StoreUrl) -> Result<bool, Error> {
+    let has_mode = url.get("sslmode").is_some_and(|mode| !mode.eq_ignore_ascii_case("disable"));
+    Ok(url.turns_tls_on()? || has_mode)
+}
+
+fn has_only_sockets(url: &StoreUrl) -> bool {
+    let hosts = url.get("host").unwrap_or(&url.hosts).to_ascii_lowercase();
+    hosts.split(',').all(|host| host.starts_with('/') || host.starts_with("%2f"))
+}
+
+/// Returns the path of a file in `~/.postgresql`, if it exists.
+fn default_file(name: &str, env: Env<'_>) -> Option<String> {
+    let path = Path::new(&user_paths::libpq_dir(env)?).join(name);
+    path.exists().then(|| path.display().to_string())
+}
+
+fn exists(file: &str) -> bool {
+    Path::new(file).exists()
+}
+
+#[cfg(feature = "tls")]
+fn is_usable(cert: &str, key: &str) -> bool {
+    use crate::net::tls::{Roots, client_config};
+
+    client_config(Roots::System, Verify::Nothing, Some((cert, key))).is_ok()
+}
+
+#[cfg(not(feature = "tls"))]
+fn is_usable(_cert: &str, key: &str) -> bool {
+    exists(key)
+}
