@@ -32,7 +32,12 @@ fn main() -> ExitCode {
         return code;
     }
     match args::Cli::try_parse_from(&argv) {
-        Ok(cli) => commands::execute(cli.command).exit(),
+        Ok(cli) => {
+            for warning in args::names::name_warnings(&cli.command, &argv) {
+                stderr::print_message(format_args!("warning: {warning}"));
+            }
+            commands::execute(cli.command).exit()
+        }
         // Help and version are requested output, not errors.
         Err(error) if !error.use_stderr() => {
             let _ = error.print();

@@ -5,6 +5,7 @@ mod bench;
 mod doctor;
 pub mod hints;
 mod kinds;
+pub mod names;
 pub mod options;
 mod run;
 mod serve;
@@ -54,7 +55,8 @@ Exit codes: 0 done · 1 `doctor` warns, `bench --verify` found a fault · 2 `doc
 pub enum Command {
     /// Run a command while holding a lock
     ///
-    /// When the command exits, its background processes are terminated before the lock is released.
+    /// When the command exits, its background processes are terminated after a second, and then
+    /// the lock is released.
     /// With `--leave-tree` they keep running without the lock, and with `--wait-tree` the lock is
     /// held until they exit.
     Run(Run),

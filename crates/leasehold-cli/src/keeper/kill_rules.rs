@@ -60,6 +60,8 @@ pub struct TreeRules {
     is_releasable: bool,
     /// True once the command's descendants may continue without the lock.
     is_detached: bool,
+    /// True once the job is done, and only its leftover processes are waited for.
+    awaits_leftovers: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +89,7 @@ impl TreeRules {
             reported_lost: false,
             is_releasable: true,
             is_detached: false,
+            awaits_leftovers: false,
         }
     }
 
@@ -118,7 +121,9 @@ impl TreeRules {
             return None;
         }
         match self.stage {
-            TreeStage::Watching => self.terminate(now, now + self.times.grace, true),
+            TreeStage::Watching => {
+                self.terminate(now, now + self.times.grace, !self.awaits_leftovers)
+            }
             // Already terminating. `lost` is kept: a command that exited in time lost nothing.
             TreeStage::Terminating { kill_by, lost } => {
                 self.stage =
@@ -148,6 +153,12 @@ impl TreeRules {
         self.has_exited = true;
     }
 
+    /// Records that the job is done. The lease and the timeout still end its leftover processes in
+    /// time, but no longer turn the run into a failure.
+    pub fn await_leftovers(&mut self) {
+        self.awaits_leftovers = true;
+    }
+
     /// Terminates the command's leftover processes after the run has finished.
     pub fn kill_leftovers(&mut self, now: Instant) -> Option<TreeAction> {
         if self.stage != TreeStage::Watching {
@@ -164,6 +175,9 @@ impl TreeRules {
     /// Handles the passage of time.
     pub fn tick(&mut self, now: Instant) -> Option<TreeAction> {
         match self.stage {
+            TreeStage::Watching if self.awaits_leftovers && now >= self.next_tick() => {
+                self.kill_leftovers(now)
+            }
             TreeStage::Watching if self.is_bound_to_lease() && now >= self.term_at() => {
                 self.terminate(now, Instant::FAR, true)
             }
@@ -432,6 +446,27 @@ mod tests {
         assert!(!rules.was_lost());
         assert_eq!(rules.tick(at(25_000)), Some(TreeAction::Kill));
         assert!(!rules.was_lost());
+    }
+
+    #[test]
+    fn awaited_leftovers_end_in_time_without_failing_the_run() {
+        let expire: fn(&mut TreeRules) -> Option<TreeAction> = |rules| rules.tick(at(22_000));
+        let lose: fn(&mut TreeRules) -> Option<TreeAction> = |rules| rules.on_lost(at(22_000));
+        let time_out: fn(&mut TreeRules) -> Option<TreeAction> = |rules| {
+            rules.set_timeout(at(21_999));
+            rules.tick(at(21_999))
+        };
+        for cause in [expire, lose, time_out] {
+            let mut rules = rules();
+            rules.on_command_exit();
+            rules.await_leftovers();
+            assert_eq!(rules.tick(at(21_000)), None);
+
+            assert_eq!(cause(&mut rules), Some(TreeAction::Terminate));
+
+            assert_eq!(rules.tick(at(27_000)), Some(TreeAction::Kill));
+            assert!(!rules.was_lost() && !rules.is_timed_out());
+        }
     }
 
     #[test]

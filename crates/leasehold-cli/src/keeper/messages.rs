@@ -60,6 +60,8 @@ pub enum KeeperRequest {
     Signal(i32),
     /// The job was continued.
     Continue,
+    /// The run has finished, and its leftover processes get a moment to exit by themselves.
+    AwaitLeftovers,
     /// The run has finished: terminate the command's leftover processes.
     #[serde(rename = "Sweep")]
     KillLeftovers,

@@ -22,6 +22,8 @@ mod doctor;
 mod fallback;
 mod faults;
 mod host_limits;
+#[cfg(feature = "_servers")]
+mod libpq_tls;
 mod lock_kinds;
 mod max_runtime;
 mod metrics_file;
@@ -45,6 +47,7 @@ mod rivals;
 mod run;
 mod serve;
 mod service_manager;
+mod shell_setups;
 mod signals;
 #[cfg(feature = "_servers")]
 mod stores;

@@ -257,6 +257,10 @@ impl Keeper {
                 None
             }
             KeeperRequest::Lost => self.rules.on_lost(now()),
+            KeeperRequest::AwaitLeftovers => {
+                self.rules.await_leftovers();
+                None
+            }
             KeeperRequest::KillLeftovers => self.rules.kill_leftovers(now()),
             KeeperRequest::DetachLeftovers => {
                 self.rules.detach();

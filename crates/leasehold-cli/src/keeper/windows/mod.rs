@@ -215,6 +215,7 @@ impl Keeper {
             KeeperRequest::Lost => return self.rules.on_lost(now()),
             KeeperRequest::KillLeftovers => return self.rules.kill_leftovers(now()),
             KeeperRequest::Renewed(nanos) => self.rules.on_renewed(Instant::from_nanos(nanos)),
+            KeeperRequest::AwaitLeftovers => self.rules.await_leftovers(),
             KeeperRequest::DetachLeftovers => self.rules.detach(),
             KeeperRequest::Signal(_) => send_ctrl_break(),
             KeeperRequest::Continue => {}

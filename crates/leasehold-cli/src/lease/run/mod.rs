@@ -2,6 +2,7 @@
 
 mod locks;
 mod metrics;
+mod missing_interpreter;
 mod plan;
 mod releases;
 mod report;

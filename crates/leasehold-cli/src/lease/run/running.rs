@@ -1,5 +1,6 @@
 //! Handles events while the command runs: those of the keeper, changes of the lease, signals.
 
+use super::missing_interpreter::{explain_crlf, explain_not_found};
 use super::{Leftovers, RunPlan};
 use crate::args::hints;
 use crate::keeper::handle::KeeperHandle;
@@ -17,6 +18,10 @@ use leasehold::{Instant, Renewal};
 use std::io;
 use std::time::Duration;
 use tokio::time::sleep;
+
+/// How long the processes that outlive the command may take to exit, such as a `tee` that writes
+/// the end of its log.
+const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One run, from the start of the keeper until the command's process tree has exited.
 pub struct RunningCommand<'a> {
@@ -46,6 +51,8 @@ pub struct RunState {
     /// The exit code if Ctrl-C terminated the command.
     ctrl_c_code: Option<Code>,
     leftovers_handled: bool,
+    /// When the leftover processes are terminated, while they are waited for.
+    leftover_deadline: Option<Instant>,
     /// The names of the leftover processes that were terminated.
     leftovers: Vec<String>,
 }
@@ -59,6 +66,7 @@ impl RunningCommand<'_> {
                 && !self.state.leftovers_handled
                 && !self.report.timed_out
                 && self.plan.leftovers != Leftovers::Await;
+            let leftover_delay = self.state.leftover_deadline.map(|at| at.since(os::now()));
             tokio::select! {
                 // A Ctrl-C from before the command's start has not reached it. So signals must be
                 // handled before `KeeperEvent::Shared`, which turns their forwarding off.
@@ -73,30 +81,43 @@ impl RunningCommand<'_> {
                     None => return self.on_keeper_death(keeper).await,
                 },
                 change = self.leases.next_change() => self.on_lease_change(change, &mut keeper),
-                () = wait_for_inner_runs(pid, &claims), if needs_cleanup => {
-                    self.state.leftovers_handled = true;
-                    if self.plan.leftovers == Leftovers::Leave {
-                        keeper.send(KeeperRequest::DetachLeftovers);
-                    } else {
-                        self.state.leftovers = keeper.process_names();
-                        keeper.send(KeeperRequest::KillLeftovers);
-                    }
+                () = wait_for_inner_runs(pid, &claims), if needs_cleanup => self.on_job_end(&mut keeper),
+                () = sleep(leftover_delay.unwrap_or_default()), if leftover_delay.is_some() => {
+                    self.kill_leftovers(&mut keeper);
                 }
             }
         }
     }
 
+    /// Decides on the processes that are left once the command and its inner runs have exited.
+    fn on_job_end(&mut self, keeper: &mut KeeperHandle) {
+        self.state.leftovers_handled = true;
+        if self.plan.leftovers == Leftovers::Leave {
+            keeper.send(KeeperRequest::DetachLeftovers);
+            return;
+        }
+
+        let was_interrupted = self.report.was_signalled || self.state.ctrl_c_code.is_some();
+        if was_interrupted || self.report.lost.is_some() {
+            self.kill_leftovers(keeper);
+            return;
+        }
+
+        // The keeper reports an empty tree at once, which ends the wait.
+        keeper.send(KeeperRequest::AwaitLeftovers);
+        self.state.leftover_deadline = Some(os::now() + LEFTOVER_TIMEOUT);
+    }
+
+    fn kill_leftovers(&mut self, keeper: &mut KeeperHandle) {
+        self.state.leftover_deadline = None;
+        self.state.leftovers = keeper.process_names();
+        keeper.send(KeeperRequest::KillLeftovers);
+    }
+
     async fn handle(&mut self, event: KeeperEvent, keeper: &mut KeeperHandle) {
         match event {
             KeeperEvent::Started(_) | KeeperEvent::TreeExited(_) => {}
-            KeeperEvent::NotStarted(errno) => {
-                self.report.command = Some(CommandOutcome::NotStarted(errno));
-                let command = self.plan.command[0].to_string_lossy();
-                let hint = hints::spawn_hint(&self.plan.command)
-                    .map_or(String::new(), |hint| format!("; {hint}"));
-                let error = io::Error::from_raw_os_error(errno);
-                print_message(format_args!("{command}: {error}{hint}"));
-            }
+            KeeperEvent::NotStarted(errno) => self.on_not_started(errno),
             KeeperEvent::Shared => self.state.shares_group = true,
             KeeperEvent::Stopped => {
                 signals::suspend(true);
@@ -105,7 +126,7 @@ impl RunningCommand<'_> {
                 sleep(Duration::from_millis(100)).await;
                 keeper.send(KeeperRequest::Continue);
             }
-            KeeperEvent::Exited(code) => self.report.command = Some(CommandOutcome::Exited(code)),
+            KeeperEvent::Exited(code) => self.on_exited(code),
             KeeperEvent::Killed { signal, in_foreground, borrowed } => {
                 let is_interrupt = signal == signals::INTERRUPT;
                 let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
@@ -132,6 +153,33 @@ impl RunningCommand<'_> {
                     "{count} of the command's processes cannot be killed by this user{suffix}"
                 ));
             }
+        }
+    }
+
+    fn on_not_started(&mut self, errno: i32) {
+        self.report.command = Some(CommandOutcome::NotStarted(errno));
+        let program = &self.plan.command[0];
+        let error = io::Error::from_raw_os_error(errno);
+
+        let is_not_found = error.kind() == io::ErrorKind::NotFound;
+        let cause = is_not_found.then(|| explain_not_found(program)).flatten();
+        let cause = cause.unwrap_or_else(|| match hints::spawn_hint(&self.plan.command) {
+            Some(hint) => format!("{error}; {hint}"),
+            None => error.to_string(),
+        });
+        print_message(format_args!("{}: {cause}", program.display()));
+    }
+
+    fn on_exited(&mut self, code: i32) {
+        // With `#!/usr/bin/env bash`, it is `env` that does not find the interpreter.
+        const NOT_FOUND: i32 = 127;
+        self.report.command = Some(CommandOutcome::Exited(code));
+
+        let program = &self.plan.command[0];
+        if code == NOT_FOUND
+            && let Some(cause) = explain_crlf(program)
+        {
+            print_message(format_args!("{}: {cause}", program.display()));
         }
     }
 

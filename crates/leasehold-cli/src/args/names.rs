@@ -1,0 +1,234 @@
+//! Detects lock names on a command line that are probably mistyped options.
+//!
+//! Any text is a valid name, so these are warnings.
+
+use super::times::parse_duration;
+use super::{Cli, Command};
+use crate::output::stderr::printable;
+use clap::{Arg, CommandFactory};
+use std::ffi::OsString;
+
+/// What word processors and wikis make of `-` and `--`.
+const DASHES: [char; 7] = ['‐', '‑', '‒', '–', '—', '―', '−'];
+
+/// What they make of quotes. A shell passes these on, and splits the words between them.
+const QUOTES: [char; 8] = ['“', '”', '„', '‘', '’', '‚', '«', '»'];
+
+/// Returns a warning with the likely intent for each suspicious name. `command` is `argv`, parsed.
+pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
+    let names = names_to_check(command);
+    // The usual command line should not pay for building the table of options again.
+    if names.len() < 2 && names.iter().all(|name| name.is_ascii()) {
+        return Vec::new();
+    }
+
+    let cli = Cli::command();
+    let Some(subcommand) = argv.get(1).and_then(|name| cli.find_subcommand(name)) else {
+        return Vec::new();
+    };
+    let words = argv[2..].iter().map(|word| word.to_string_lossy().into_owned());
+    let line = CommandLine {
+        options: subcommand.get_arguments().filter(|arg| !arg.is_positional()).collect(),
+        words: words.take_while(|word| word != "--").collect(),
+    };
+
+    let positions = line.name_positions();
+    let warning = |&at: &usize| {
+        let intent = line.likely_intent(at, &positions)?;
+        let name = &line.words[at];
+        Some(printable(&format!("{name} is taken as a lock name; did you mean {intent}?")))
+    };
+    positions.iter().filter_map(warning).collect()
+}
+
+fn names_to_check(command: &Command) -> &[String] {
+    let (names, store) = match command {
+        Command::Run(args) => (&args.names[..], &args.store),
+        Command::Elect(args) => (std::slice::from_ref(&args.name), &args.store),
+        Command::Acquire(args) => (std::slice::from_ref(&args.name), &args.store),
+        Command::Renew(args) => (std::slice::from_ref(&args.name), &args.store),
+        Command::Release(args) => (std::slice::from_ref(&args.name), &args.store),
+        Command::Inspect(args) => (std::slice::from_ref(&args.name), &args.store),
+        Command::Watch(args) => (std::slice::from_ref(&args.name), &args.store),
+        Command::Resize(args) => (std::slice::from_ref(&args.name), &args.store),
+        _ => return &[],
+    };
+    if store.quiet { &[] } else { names }
+}
+
+/// The words between the subcommand and `--`, and the options of that subcommand.
+struct CommandLine<'a> {
+    options: Vec<&'a Arg>,
+    words: Vec<String>,
+}
+
+impl CommandLine<'_> {
+    /// Returns the positions of the words that are neither options nor their values.
+    fn name_positions(&self) -> Vec<usize> {
+        let is_value = |at: usize| {
+            let previous = at.checked_sub(1).and_then(|at| self.option(&self.words[at]));
+            previous.is_some_and(takes_value)
+        };
+        let is_name = |&at: &usize| !self.words[at].starts_with('-') && !is_value(at);
+        (0..self.words.len()).filter(is_name).collect()
+    }
+
+    fn likely_intent(&self, at: usize, names: &[usize]) -> Option<String> {
+        let typographic = self.with_plain_dashes(at).or_else(|| self.with_plain_quotes(at));
+        // A command needs a name, so its only one is no stray word.
+        if typographic.is_some() || names.len() < 2 {
+            return typographic;
+        }
+
+        self.as_rest_of_time(at, names)
+            .or_else(|| self.as_value_of_flag(at))
+            .or_else(|| self.as_option_without_dashes(at, names))
+    }
+
+    /// Handles `–wait`.
+    fn with_plain_dashes(&self, at: usize) -> Option<String> {
+        let rest = self.words[at].strip_prefix(DASHES)?;
+        let rest = rest.trim_start_matches(|c| c == '-' || DASHES.contains(&c));
+        let dashes = if rest.chars().count() == 1 { "-" } else { "--" };
+        let intent = format!("{dashes}{rest}");
+
+        self.option(intent.split('=').next()?)?;
+        Some(format!("{intent}, with plain hyphens"))
+    }
+
+    /// Handles `“report”`, and the last word of `--label “nightly report”`.
+    fn with_plain_quotes(&self, at: usize) -> Option<String> {
+        if !self.words[at].ends_with(QUOTES) {
+            return None;
+        }
+
+        fn value(word: &str) -> &str {
+            let assigned = word.split_once('=').filter(|_| word.starts_with("--"));
+            assigned.map_or(word, |(_, value)| value)
+        }
+        let start = self.words[..=at].iter().rposition(|word| value(word).starts_with(QUOTES))?;
+        let quoted = self.words[start..=at].join(" ");
+        Some(format!("\"{}\", in straight quotes", value(&quoted).trim_matches(QUOTES)))
+    }
+
+    /// Handles `--min-hold 1h 30m`.
+    fn as_rest_of_time(&self, at: usize, names: &[usize]) -> Option<String> {
+        let previous = &self.words[at.checked_sub(1)?];
+        let (option, value) = match previous.split_once('=') {
+            Some(assignment) => assignment,
+            None => (&*self.words[at.checked_sub(2)?], &**previous),
+        };
+        self.option(option).filter(|option| takes_time(option))?;
+
+        // In `--ttl 1m 5m 1h`, the names may be those of intervals.
+        if names.iter().all(|&name| parse_duration(&self.words[name]).is_ok()) {
+            return None;
+        }
+        let adjacent = (at..).take_while(|next| names.contains(next)).take(names.len() - 1);
+        let times = adjacent.map(|end| format!("{value} {}", self.words[at..=end].join(" ")));
+        // A time has few parts, and a run may have thousands of names.
+        let time = times.take(8).filter(|time| parse_duration(time).is_ok()).last()?;
+        Some(format!("{option} \"{time}\""))
+    }
+
+    /// Handles `--shared true`.
+    fn as_value_of_flag(&self, at: usize) -> Option<String> {
+        let flag = &self.words[at.checked_sub(1)?];
+        self.option(flag)?;
+
+        match &*self.words[at].to_ascii_lowercase() {
+            "true" => Some(format!("{flag} alone, which takes no value")),
+            "false" => Some(format!("to omit {flag}, which takes no value")),
+            _ => None,
+        }
+    }
+
+    /// Handles `wait 0s` and `wait=0s`.
+    fn as_option_without_dashes(&self, at: usize, names: &[usize]) -> Option<String> {
+        let word = &self.words[at];
+        let (name, value) = match word.split_once('=') {
+            Some(assignment) => assignment,
+            None if names.len() > 2 => (&**word, &**self.words.get(at + 1)?),
+            None => return None,
+        };
+
+        self.option(&format!("--{name}")).filter(|option| takes_time(option))?;
+        parse_duration(value).ok()?;
+        Some(format!("--{name} {value}"))
+    }
+
+    /// Returns the option that is written `--long` or `-s`.
+    fn option(&self, word: &str) -> Option<&Arg> {
+        let name = word.strip_prefix('-')?;
+        let is_match = |option: &&Arg| match name.strip_prefix('-') {
+            Some(long) => option.get_long() == Some(long),
+            None => option.get_short().is_some_and(|short| name.chars().eq([short])),
+        };
+        self.options.iter().copied().find(is_match)
+    }
+}
+
+fn takes_value(option: &Arg) -> bool {
+    option.get_action().takes_values()
+}
+
+fn takes_time(option: &Arg) -> bool {
+    option.get_value_names().is_some_and(|names| names.iter().any(|name| name == "TIME"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    fn warnings(line: &str) -> Vec<String> {
+        let argv: Vec<OsString> = format!("leasehold {line}").split(' ').map(Into::into).collect();
+        let cli = Cli::try_parse_from(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
+        name_warnings(&cli.command, &argv)
+    }
+
+    #[test]
+    fn mistyped_option_is_shown_with_its_likely_intent() {
+        for (line, name, intent) in [
+            ("run report --min-hold 1h 30m -- true", "30m", "--min-hold \"1h 30m\""),
+            ("run --ttl=1h 30m 5s report -- true", "30m", "--ttl \"1h 30m 5s\""),
+            ("run report --wait 1h 30 min -- true", "30", "--wait \"1h 30 min\""),
+            ("run import –wait 0s -- true", "–wait", "--wait, with plain hyphens"),
+            ("run import —-ttl=5m -- true", "—-ttl=5m", "--ttl=5m, with plain hyphens"),
+            ("run import –q -- true", "–q", "-q, with plain hyphens"),
+            ("run “report” -- true", "“report”", "\"report\", in straight quotes"),
+            ("acquire ‘report’", "‘report’", "\"report\", in straight quotes"),
+            ("run a --label “my job” -- true", "job”", "\"my job\", in straight quotes"),
+            ("run a --label=„my job“ -- true", "job“", "\"my job\", in straight quotes"),
+            ("run a --shared true -- true", "true", "--shared alone, which takes no value"),
+            ("run a --shared false -- true", "false", "to omit --shared, which takes no value"),
+            ("run a wait 0s -- true", "wait", "--wait 0s"),
+            ("run a ttl=5m -- true", "ttl=5m", "--ttl 5m"),
+        ] {
+            let expected = format!("{name} is taken as a lock name; did you mean {intent}?");
+
+            assert_eq!(warnings(line), [expected], "{line}");
+        }
+    }
+
+    #[test]
+    fn ordinary_names_cause_no_warning() {
+        for line in [
+            "run account:3 account:7 --ttl 1h -- sleep 30m",
+            "run --ttl 1h account:3 account:7 -- true",
+            "run --ttl 1h 30m -- true",
+            "run --ttl 1m 5m 1h -- true",
+            "run candles 5m 1h --ttl 1m -- true",
+            "run --ttl 1h 30 31 -- true",
+            "run a --label 1h 30m -- true",
+            "run a --label “job” b -- echo “x” –wait",
+            "run wait ttl label=a -- true",
+            "run --shared true -- true",
+            "run l’été users’ 2024–2025 –draft größe -- true",
+            "run report --min-hold 1h 30m --quiet -- true",
+            "resize größe 5",
+        ] {
+            assert_eq!(warnings(line), Vec::<String>::new(), "{line}");
+        }
+    }
+}
