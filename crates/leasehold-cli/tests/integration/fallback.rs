@@ -22,21 +22,12 @@ fn commands_use_database_when_redis_dies() {
         command.env("LEASEHOLD_URL", &url).env("LEASEHOLD_FALLBACK", &fallback);
         command
     };
+    // The short grace period lets a lease this short survive a stall.
+    let run = |name: &str, command: &[&str]| {
+        leasehold(&[&["run", name, "--ttl", "4s", "--grace", "100ms", "--"], command].concat())
+    };
     let next_token = || {
-        let output = leasehold(&[
-            "run",
-            "a",
-            "--ttl",
-            "4s",
-            "--grace",
-            "100ms",
-            "--",
-            "sh",
-            "-c",
-            "echo $LEASEHOLD_TOKEN",
-        ])
-        .output()
-        .unwrap();
+        let output = run("a", &["sh", "-c", "echo $LEASEHOLD_TOKEN"]).output().unwrap();
         assert_eq!(code(&output), 0, "{}", err(&output));
         out(&output).trim().parse::<u64>().unwrap()
     };
@@ -53,10 +44,7 @@ fn commands_use_database_when_redis_dies() {
     assert_eq!(code(&rejected), 64);
 
     // A killed process keeps its access lease until it expires.
-    let killed = dir.start_command(
-        "dead",
-        leasehold(&["run", "b", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "60"]),
-    );
+    let killed = dir.start_command("dead", run("b", &["sleep", "60"]));
     killed.only_child();
     wait_for("the lock", || {
         out(&leasehold(&["list"]).output().unwrap()).contains("b ").then_some(())
@@ -68,10 +56,7 @@ fn commands_use_database_when_redis_dies() {
     assert!(second >> 53 > first >> 53, "not a token from the database: {first} {second}");
     assert!(started.elapsed() < ACCESS_LEASE_TTL * 4, "it took {:?}", started.elapsed());
 
-    let mut holder = dir.start_command(
-        "held",
-        leasehold(&["run", "c", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "60"]),
-    );
+    let mut holder = dir.start_command("held", run("c", &["sleep", "60"]));
     wait_for("the lock", || {
         out(&leasehold(&["list"]).output().unwrap()).contains("c ").then_some(())
     });
