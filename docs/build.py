@@ -135,8 +135,8 @@ def generator() -> Path:
     wanted, installed = DOCS / "requirements.txt", TOOLS / "installed.txt"
     if not installed.exists() or installed.read_text() != wanted.read_text():
         subprocess.run([sys.executable, "-m", "venv", "--clear", TOOLS], check=True)
-        install = [TOOLS / "bin/pip", "install", "--quiet", "--require-hashes", "-r", wanted]
-        subprocess.run(install, check=True)
+        options = ["--quiet", "--require-hashes"]
+        subprocess.run([TOOLS / "bin/pip", "install", *options, "-r", wanted], check=True)
         shutil.copy(wanted, installed)
     return TOOLS / "bin/zensical"
 

@@ -44,7 +44,12 @@ pub const CLIENTS: [Client; 3] = [
     Client {
         name: "go",
         toolchain: Tool::Go,
-        steps: &["go test -count=1 -race -v ./...", "cd dev && go test -count=1 -race -v ./..."],
+        // At its timeout, `go test` names the tests that still run. Those in `dev` take longer
+        // together, so each has a watchdog of its own.
+        steps: &[
+            "go test -count=1 -race -v -timeout 290s ./...",
+            "cd dev && go test -count=1 -race -v -timeout 10m ./...",
+        ],
         long_steps: &[
             "cd dev && ./lint long",
             "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",

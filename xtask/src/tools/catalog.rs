@@ -160,7 +160,6 @@ const JAEGER: CondaPackage = CondaPackage {
 };
 
 /// Returns the recipe for `tool`.
-#[expect(clippy::too_many_lines, reason = "this is a table")]
 pub fn recipe(tool: Tool) -> Recipe {
     match tool {
         Tool::Redis => {
