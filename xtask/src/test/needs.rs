@@ -49,6 +49,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "page" => &[&[Redis, Chromium, Nginx]],
 
         "postgres" => &[&[Postgres, Pgbouncer]],
+        "libpq_tls" => &[&[Postgres, Openssl]],
         "mysql" => &[&[Mariadb]],
         "databases" => &[&SQL],
         "fence" => &[&SQL, &[Redis]],

@@ -4,6 +4,7 @@ use crate::support::{TestDir, err, out};
 use Outcome::{Encrypted, Failed, Plain, Unverified};
 use leasehold_testkit::postgres::{PostgresServer, find_program};
 use leasehold_testkit::process::TempFolder;
+use leasehold_testkit::tool::Tool;
 use std::fs;
 use std::process::{Command, Output};
 
@@ -184,6 +185,7 @@ impl TestEnv {
     }
 
     fn start(settings: &[&str]) -> TestEnv {
+        Tool::Openssl.require();
         let certificates = TempFolder::new();
         let mut script = Command::new("sh");
         let output = script.args(["-c", CERTIFICATES_SCRIPT]).current_dir(&*certificates).output();
