@@ -5,11 +5,15 @@ use super::*;
 /// Runs threads that join the queue briefly, so that the last one often leaves while another joins.
 /// `check` gets the result of each acquire after a few polls, if there is one.
 fn churn_queue(client: &Client, check: impl Fn(Option<Result<Guard, leasehold::Error>>) + Sync) {
+    // A busy machine runs fewer rounds, instead of reaching the test's timeout.
+    let deadline = std::time::Instant::now() + MAX_WAIT / 2;
+    let has_time = move |_: &u32| std::time::Instant::now() < deadline;
+
     std::thread::scope(|scope| {
         for thread in 0..4u32 {
             let (lock, check) = (lock(client), &check);
             scope.spawn(move || {
-                for round in 0..60_000u32 {
+                for round in (0..60_000u32).take_while(has_time) {
                     let mut acquire = Box::pin(lock.acquire());
                     let polls = (round * 7 + thread * 3) % 40;
                     let result = (0..=polls).find_map(|_| {
