@@ -13,6 +13,8 @@ mod credentials;
 #[cfg(feature = "_servers")]
 mod cross_process;
 #[cfg(feature = "_servers")]
+mod deleted_records;
+#[cfg(feature = "_servers")]
 mod durable;
 #[cfg(feature = "_servers")]
 mod etcd;

@@ -78,6 +78,8 @@ impl Outcome {
         Some(match (self.log.get(&index), record) {
             (Some(0), _) => not_replaced(statement, stored()),
             (Some(version), _) => Write::Done(version * TOKENS_PER_WRITE),
+            // The row was deleted after the guard had seen it, so the swap has inserted a free lock.
+            (None, _) if statement.kind == StatementKind::Swap => Write::Conflict(stored()),
             // The row is new, and other clients have at most appended queue entries since.
             (None, Some(record)) if record.text.starts_with(&statement.text) => {
                 Write::Done(record.token_base)
@@ -131,7 +133,7 @@ fn batch_error(ScriptError { error, .. }: ScriptError) -> BatchError {
 }
 
 fn guard_sql(writes: &[&Statement]) -> String {
-    // A swap of a missing row would insert it.
+    // A swap of a missing row would insert a free lock, and so could wait for a gap lock.
     let has_swaps = writes.iter().any(|it| it.kind == StatementKind::Swap);
     let counts = format!("{}{}", if has_swaps { "" } else { "0, " }, writes.len());
     fill(include_str!("sql/guard.sql"), &[("{counts}", &counts), ("{names}", &name_list(writes))])
@@ -150,19 +152,32 @@ fn put_sql(writes: &[&Statement]) -> String {
         }
         format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
     });
-    let rows = writes.iter().map(|it| {
-        let time_base =
-            it.time_base_micros().map_or(String::new(), |base| format!("{base} + 0 * "));
-        format!("({},{time_base}@leasehold_now,{})", literal(it.name.as_str()), literal(&it.text))
-    });
+    // A release writes an empty text, which its row already has.
+    let rewrites: Vec<&Statement> =
+        swaps.iter().copied().filter(|it| !it.text.is_empty()).collect();
+    let rows = writes.iter().copied().map(row_sql);
+
     let values = [
         ("{appends}", &*format!("body <> '' AND {}", is_one_of(&creates, &swaps))),
+        ("{body}", &case(&rewrites, "VALUES(body)", |it| literal(&it.text))),
         ("{may}", &may_write),
         ("{names}", &name_list(writes)),
         ("{place}", &case(&appends, "''", |it| literal(&it.entry))),
         ("{rows}", &rows.collect::<Vec<_>>().join(",")),
     ];
     fill(include_str!("sql/put_batch.sql"), &values)
+}
+
+/// The row that a statement inserts if its name has none.
+fn row_sql(statement: &Statement) -> String {
+    let name = literal(statement.name.as_str());
+    let body = literal(if statement.kind == StatementKind::Create { &statement.text } else { "" });
+
+    match statement.time_base_micros() {
+        // The product keeps the NULL of a read-only server.
+        Some(time_base) => format!("({name},{time_base} + 0 * @leasehold_now,{body})"),
+        None => format!("({name},@leasehold_now,{body})"),
+    }
 }
 
 /// A condition that is true for the rows of `included`, and false for those of `excluded`.

@@ -8,8 +8,8 @@ use crate::net::tls::Remedies;
 use mysql_async::{Error as MyError, ServerError};
 use std::error::Error as _;
 
-/// The codes for a write to a server that has become a replica. 1048 comes from `put.sql`, which
-/// checks this too, because the server itself lets administrators write.
+/// The codes for a write to a server that has become a replica. 1048 comes from our writes, which
+/// check this too, because the server itself lets administrators write.
 const READ_ONLY: [u16; 4] = [1048, 1290, 1792, 1836];
 
 pub(super) const NO_SUCH_TABLE: u16 = 1146;

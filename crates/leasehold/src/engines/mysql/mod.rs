@@ -6,6 +6,7 @@ mod database;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod errors;
+mod put;
 mod session;
 #[cfg(target_os = "linux")]
 mod socket;
@@ -23,11 +24,10 @@ use crate::url::CredentialSource;
 use config::Target;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error as MyError, OptsBuilder, Params, Row, Value};
-use session::{IDLE_TIMEOUT, QueryResult, Session};
+use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value};
+use session::{IDLE_TIMEOUT, Session};
 use std::io::ErrorKind as IoErrorKind;
-use std::slice::from_ref;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
@@ -95,12 +95,12 @@ impl BatchDatabase for MysqlOpener {
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
         if statement.is_write() {
             let session = MysqlOpener::session(link).await?;
-            let QueryResult { affected, insert_id, .. } =
-                session.run(&PUT, put_values(statement)).await?;
-            if let (1.., Some(insert_id @ 1..)) = (affected, insert_id) {
-                return Ok(Write::Done(insert_id * TOKENS_PER_WRITE));
+            let result = session.run(put::sql(statement), put::values(statement)).await?;
+            if let Some(version) = put::new_version(statement, &result) {
+                return Ok(Write::Done(version));
             }
         }
+
         let name = vec![Value::from(statement.name.as_str())];
         let rows = self.query(link, &select_sql("name = ?"), name).await?;
         Ok(not_replaced(statement, rows.first().map_or(Ok(Stored::absent()), parse_row)?))
@@ -134,25 +134,6 @@ fn select_sql(condition: &str) -> String {
 
 /// True if a record has the same format version as the one that the statement would write.
 const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
-
-static PUT: LazyLock<String> = LazyLock::new(|| {
-    let may_write = "VALUES(version) > version AND (version = ? AND {now} - time_base < ? OR (? = 0 AND (body = '' OR (? <> '' AND {same_format}))))";
-    let text = include_str!("sql/put.sql")
-        .replace("{may}", may_write)
-        .replace("{appends}", "? = 0 AND body <> ''");
-    text.replace("{same_format}", SAME_FORMAT).replace("{now}", NOW).replace("{writable}", WRITABLE)
-});
-
-fn put_values(statement: &Statement) -> Vec<Value> {
-    let (version, entry) =
-        (Value::from(statement.version / TOKENS_PER_WRITE), Value::from(&statement.entry));
-    let valid_for = Value::from(statement.valid_for_micros());
-    let may_write = [version.clone(), valid_for, version.clone(), entry.clone()];
-    let (name, time_base) = (statement.name.as_str(), statement.time_base_micros());
-    let row = [Value::from(name), Value::from(time_base), Value::from(&statement.text)];
-    let body = [version.clone(), version.clone(), entry];
-    [&row[..], &may_write, from_ref(&version), &may_write, &body].concat()
-}
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
@@ -346,24 +327,34 @@ impl MysqlOpener {
     }
 
     /// Makes tokens increase even if the table was lost, by writing a row under a name that no lock
-    /// has. Returns whether the server numbers writes in the way that [`PUT`] requires.
+    /// has. Returns whether the server numbers writes in the way that [`put`] requires.
     async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
         // Connections of one client may do this at the same time.
         let reserved = ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()));
         let name = reserved.as_str();
         conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,)).await?;
-        let (mut is_supported, mut version) = (true, 0);
-        for text in ["1", "2"] {
-            let statement = Statement::swap(&reserved, Change::new(version, text));
-            conn.exec_drop(&**PUT, Params::Positional(put_values(&statement))).await?;
-            let new_version = conn.last_insert_id().unwrap_or(0) * TOKENS_PER_WRITE;
-            let row: Option<Row> = conn.exec_first(select_sql("name = ?"), (name,)).await?;
-            let row = row.and_then(|row| parse_row(&row).ok());
-            is_supported &= new_version > version
-                && row.is_some_and(|row| row.version == new_version && row.text == text);
-            version = new_version;
+
+        let create = Statement::create(&reserved, "1", "");
+        let mut version = write_and_verify(conn, &create).await?;
+        if let Some(created) = version {
+            let swap = Statement::swap(&reserved, Change::new(created, "2"));
+            version = write_and_verify(conn, &swap).await?;
         }
+
         conn.exec_drop(include_str!("sql/clear.sql"), (name,)).await?;
-        Ok(is_supported)
+        Ok(version.is_some())
     }
+}
+
+/// Executes a write. Returns its version, if that has increased and the server reports it correctly.
+async fn write_and_verify(conn: &mut Conn, statement: &Statement) -> Result<Option<u64>, MyError> {
+    let result = session::execute(conn, put::sql(statement), put::values(statement)).await?;
+    let row = conn.exec_first(select_sql("name = ?"), (statement.name.as_str(),)).await?;
+
+    let stored = row.and_then(|row: Row| parse_row(&row).ok());
+    let is_stored = |version: &u64| {
+        stored.is_some_and(|stored| stored.version == *version && stored.text == statement.text)
+    };
+    let version = put::new_version(statement, &result);
+    Ok(version.filter(|version| *version > statement.version).filter(is_stored))
 }

@@ -117,7 +117,7 @@ impl Connection {
         let mut results = Vec::new();
         let outcome = match query {
             Query::Prepared(sql, values) => {
-                self.execute(&sql, values).await.map(|it| results.push(it))
+                execute(&mut self.conn, &sql, values).await.map(|it| results.push(it))
             }
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
         };
@@ -128,12 +128,6 @@ impl Connection {
         // The caller may have given up.
         let _ = reply.send(outcome.map(|()| results).map_err(to_error));
         is_usable
-    }
-
-    async fn execute(&mut self, sql: &str, values: Vec<Value>) -> Result<QueryResult, MyError> {
-        let rows = self.conn.exec(sql, Params::Positional(values)).await?;
-        let (affected, insert_id) = (self.conn.affected_rows(), self.conn.last_insert_id());
-        Ok(QueryResult { rows, affected, insert_id })
     }
 
     /// After an error, `results` contains the results of the preceding statements.
@@ -177,4 +171,14 @@ impl Connection {
         }
         Err(std::io::Error::other("the server returned too few results for a script").into())
     }
+}
+
+/// Executes a prepared statement.
+pub(super) async fn execute(
+    conn: &mut Conn,
+    sql: &str,
+    values: Vec<Value>,
+) -> Result<QueryResult, MyError> {
+    let rows = conn.exec(sql, Params::Positional(values)).await?;
+    Ok(QueryResult { rows, affected: conn.affected_rows(), insert_id: conn.last_insert_id() })
 }

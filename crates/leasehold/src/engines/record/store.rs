@@ -110,7 +110,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         entry: &str,
     ) -> impl Future<Output = Result<Write, Error>> + Send;
 
-    /// Writes a new text if the record still has the version that was read.
+    /// Writes a new text if the record still has the version that was read. A missing record is a
+    /// conflict: another client may have held the lock since it was deleted.
     fn swap(
         &self,
         name: &ResourceName,

@@ -1,9 +1,10 @@
--- Does the work of put.sql for many records, in one statement and so in one commit.
+-- Does the work of create.sql and swap.sql for many records, in one statement and so in one commit.
+-- As in swap.sql, the row of a swap has an empty body, so that a deleted record is never inserted again.
 -- For each existing row, logs the position of its name, and the new version if the record was replaced.
--- Each assignment sees the results of those before it, so their order matters.
+-- Each assignment sees the results of those before it, so their order matters. After the first, token_base is 0 unless the write appends.
 INSERT INTO leasehold_lock (name, time_base, body) VALUES {rows} ON DUPLICATE KEY UPDATE
   token_base = IF(VALUES(version) > version AND {may}, IF({appends}, IF(token_base = 0, version, token_base), 0), token_base),
   version = IF(VALUES(version) > version AND {may}, VALUES(version), version),
-  body = IF(version = VALUES(version), IF({appends}, CONCAT(body, '+', @leasehold_now - time_base, ' ', {place}), VALUES(body)), body),
-  time_base = IF(version = VALUES(version) AND body = VALUES(body), VALUES(time_base), time_base) + 0 * LENGTH(@leasehold_log :=
-    CONCAT(@leasehold_log, FIELD(name, {names}), ':', IF(version = VALUES(version) AND body = VALUES(body), version, 0), ' '))
+  body = IF(version = VALUES(version), IF(token_base = 0, {body}, CONCAT(body, '+', @leasehold_now - time_base, ' ', {place})), body),
+  time_base = IF(version = VALUES(version) AND token_base = 0, VALUES(time_base), time_base) + 0 * LENGTH(@leasehold_log :=
+    CONCAT(@leasehold_log, FIELD(name, {names}), ':', IF(version = VALUES(version) AND token_base = 0, version, 0), ' '))
