@@ -2,7 +2,7 @@
 -- Returns no row if nothing was written.
 -- DO UPDATE draws the version while it holds the row lock, so that a smaller token is never granted after a larger one.
 INSERT INTO {schema}.lock AS l (name, version, time_base, body)
-VALUES ({first}, nextval('{schema}.version'), {now}, $2)
+VALUES (CASE WHEN {await_turn} THEN $1 END, nextval('{schema}.version'), {now}, $2)
 ON CONFLICT (name) DO UPDATE SET
   version = nextval('{schema}.version'),
   time_base = CASE WHEN l.body = '' THEN {now} ELSE l.time_base END,

@@ -18,6 +18,11 @@ const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version
 /// Without a timeout, each retry for a blocked row would leave another backend waiting.
 const FIRST_WITH_LOCK_TIMEOUT: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true))";
 
+/// A condition that is always true. It waits for the transactions that have checked the lock, and
+/// makes later checks wait for this write. `holds.sql` has the reason, and must use the same key.
+const AWAIT_TURN: &str =
+    "pg_advisory_xact_lock(hashtextextended('{schema} ' || {first}, 0)) IS NOT NULL";
+
 pub(super) const CREATE: usize = 0;
 pub(super) const SWAP: usize = 1;
 pub(super) const LOAD: usize = 2;
@@ -87,7 +92,8 @@ impl Sql {
     /// `schema` must be a name that needs no quotes.
     pub(super) fn new(schema: &str, user: &str) -> Sql {
         let fill = |text: &str| {
-            text.replace("{row}", ROW).replace("{now}", NOW).replace("{schema}", schema)
+            let text = text.replace("{row}", ROW).replace("{await_turn}", AWAIT_TURN);
+            text.replace("{now}", NOW).replace("{schema}", schema)
         };
         let user = format!("\"{}\"", user.replace('"', "\"\""));
         let for_user = |text: &str| one_line(&fill(text)).replace("{user}", &user);

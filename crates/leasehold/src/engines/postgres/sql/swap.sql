@@ -4,7 +4,7 @@
 WITH put AS (
   UPDATE {schema}.lock
   SET version = nextval('{schema}.version'), token_base = NULL, time_base = coalesce($3, {now}), body = $4
-  WHERE name = {first} AND version = $2 AND {now} - time_base < $5
+  WHERE name = {first} AND version = $2 AND {await_turn} AND {now} - time_base < $5
   RETURNING version)
 SELECT true, version, 0::int8, 0::int8, ''::text, version + 0 * (
     SELECT count(pg_notify(n.channel, n.message || (put.version + n.token)))
