@@ -8,17 +8,19 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 /// Copying a data directory is much faster than running `initdb`.
-static EMPTY_CLUSTER: LazyLock<TempFolder> = LazyLock::new(|| {
+static EMPTY_CLUSTER: LazyLock<TempFolder> = LazyLock::new(|| create_cluster("UTF8"));
+
+fn create_cluster(encoding: &str) -> TempFolder {
     let folder = TempFolder::new();
     let data = folder.join("data");
     let output = as_postgres(&find_program("initdb"))
-        .args(["-A", "trust", "-N", "--no-locale", "-E", "UTF8", "-U", "postgres", "-D"])
+        .args(["-A", "trust", "-N", "--no-locale", "-E", encoding, "-U", "postgres", "-D"])
         .arg(&data)
         .output()
         .unwrap();
     assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
     folder
-});
+}
 
 /// A PostgreSQL server that is killed on drop.
 pub struct PostgresServer {
@@ -37,7 +39,16 @@ impl PostgresServer {
     /// Starts a server with extra settings, such as `["max_connections=3"]`.
     pub fn start_with(settings: &[&str]) -> PostgresServer {
         Tool::Postgres.require();
-        let folder = EMPTY_CLUSTER.copy();
+        PostgresServer::start_in(EMPTY_CLUSTER.copy(), settings)
+    }
+
+    /// Like [`PostgresServer::start_with`], but its databases have this encoding.
+    pub fn start_with_encoding(encoding: &str, settings: &[&str]) -> PostgresServer {
+        Tool::Postgres.require();
+        PostgresServer::start_in(create_cluster(encoding), settings)
+    }
+
+    fn start_in(folder: TempFolder, settings: &[&str]) -> PostgresServer {
         let port = free_port();
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
         let mut server = PostgresServer { process: None, port, folder, settings };

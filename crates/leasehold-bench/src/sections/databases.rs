@@ -29,7 +29,8 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
     runtime.worker_threads(options.workers).enable_all().build()?.block_on(async {
         let server = PostgresServer::start_with(&DURABLE_COMMITS);
         let database = Database { name: "PostgreSQL", url: server.url() };
-        for matchup in Matchup::all(Peer::Advisory, Some(1.0)) {
+        // Advisory locks write nothing, whereas each of our cycles logs and flushes two updates.
+        for matchup in Matchup::all(Peer::Advisory, Some(0.5)) {
             matchup.run(&database, options, &mut section).await?;
         }
         drop(server);

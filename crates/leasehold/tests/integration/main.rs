@@ -13,6 +13,12 @@ mod credentials;
 #[cfg(feature = "_servers")]
 mod cross_process;
 #[cfg(feature = "_servers")]
+mod database_errors;
+#[cfg(feature = "_servers")]
+mod database_limits;
+#[cfg(feature = "_servers")]
+mod database_settings;
+#[cfg(feature = "_servers")]
 mod deleted_records;
 #[cfg(feature = "_servers")]
 mod durable;

@@ -258,7 +258,7 @@ async fn failed_waiter_leaves_no_queue_entry() {
     let client = Client::connect(&server.url()).await.unwrap();
     let dead = acquire_short(&client, "a").await.detach().await.unwrap();
     server.query(
-        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE serialization_failure; END';
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE query_canceled; END';
          CREATE TRIGGER refuse BEFORE UPDATE ON leasehold.lock
          FOR EACH ROW WHEN (NEW.token_base IS NULL AND NEW.body <> '') EXECUTE FUNCTION refuse()",
     );

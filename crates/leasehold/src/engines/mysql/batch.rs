@@ -14,6 +14,8 @@ use crate::engines::record::batch::BatchError;
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::store::{Change, Stored, Write};
 use crate::error::Error;
+use leasehold_core::ResourceName;
+use mysql_async::Row;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 /// See [`BatchDatabase::execute_batch`](crate::engines::record::batch::BatchDatabase::execute_batch).
@@ -204,6 +206,34 @@ fn parse_log(log: &str) -> Option<FxHashMap<usize, u64>> {
         Some((position.parse::<usize>().ok()?.checked_sub(1)?, version.parse().ok()?))
     };
     log.split_whitespace().map(parse_entry).collect()
+}
+
+/// The number of records that [`load_changed`] and [`remove`] can handle in one packet.
+pub(super) fn max_names(session: &Session) -> usize {
+    // A name occurs at most twice, in hex, beside its version.
+    const SIZE_PER_NAME: usize = 4 * ResourceName::MAX_BYTES + 64;
+    const TEMPLATE_SIZE: usize = 1024;
+
+    (session.settings.max_packet.saturating_sub(TEMPLATE_SIZE) / SIZE_PER_NAME).max(1)
+}
+
+/// See [`RecordStore::load_changed`](crate::engines::record::store::RecordStore::load_changed).
+pub(super) async fn load_changed(
+    session: &Session,
+    versions: &[(ResourceName, u64)],
+) -> Result<Vec<(ResourceName, Stored)>, Error> {
+    let names = literals(versions.iter().map(|(name, _)| name.as_str()));
+    let numbers = versions.iter().map(|(_, version)| (version / TOKENS_PER_WRITE).to_string());
+    let numbers = numbers.collect::<Vec<_>>().join(",");
+
+    // No two rows ever have the same version, so two lists suffice. The time to evaluate pairs would
+    // grow quadratically. The sum keeps the server from using the index on versions.
+    let sql = select_sql(&format!("name IN ({names}) AND version + 0 NOT IN ({numbers})"));
+    let results = session.run_script(vec![sql]).await.map_err(|failure| failure.error)?;
+
+    let parse =
+        |row: &Row| Ok((ResourceName::stored(&column::<String>(row, 5)?)?, parse_row(row)?));
+    results[0].rows.iter().map(parse).collect()
 }
 
 /// See [`RecordStore::remove`](crate::engines::record::store::RecordStore::remove). Skips locked rows.

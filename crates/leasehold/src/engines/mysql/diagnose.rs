@@ -1,6 +1,7 @@
 //! The checks of `leasehold doctor` for MySQL and MariaDB.
 
 use super::config::Target;
+use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK};
 use super::{Mysql, MysqlOpener, database, errors};
 use crate::engines::record::store::RecordStore;
 use crate::error::Error;
@@ -45,8 +46,20 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
             .remedy("mysql -e 'SET GLOBAL sync_binlog = 1'"),
         );
     }
+    findings.push(check_autoinc(value("innodb_autoinc_lock_mode")));
     findings.push(check_dedicated(&name, &tables));
     Ok(findings)
+}
+
+fn check_autoinc(mode: &str) -> Finding {
+    let observed = format!("innodb_autoinc_lock_mode = {mode}");
+    if mode != "0" {
+        return Finding::ok("mysql.autoinc", "a blocked row delays no other lock", observed);
+    }
+
+    Finding::warning("mysql.autoinc", "each write locks the whole table", observed)
+        .means(format!("Holders may lose their locks, because {AUTOINC_RISK}."))
+        .remedy(AUTOINC_REMEDY)
 }
 
 fn check_dedicated(name: &str, tables: &[String]) -> Finding {
@@ -76,9 +89,10 @@ async fn read_settings(
     runtime: &Runtime,
 ) -> Result<(BTreeMap<String, String>, Vec<String>), Error> {
     let opener = MysqlOpener::new(target, runtime, true);
-    let (mut conn, setup_sql) = opener.connect().await?;
+    let (mut conn, settings) = opener.connect().await?;
+    let setup_sql = opener.setup_sql(&settings);
     let to_error = |error| errors::statement_error(error, &setup_sql);
-    let names = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin'";
+    let names = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin', 'innodb_autoinc_lock_mode'";
     let rows: Vec<(String, String)> = conn
         .query(format!("SHOW VARIABLES WHERE variable_name IN ({names})"))
         .await

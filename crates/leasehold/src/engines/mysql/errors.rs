@@ -1,33 +1,19 @@
 //! Maps the errors of the MySQL driver to Leasehold's errors.
 
 use super::config::Target;
+use super::error_codes::{self, NO_SUCH_TABLE};
 use crate::error::Error;
 use crate::net::dial;
 #[cfg(feature = "tls")]
 use crate::net::tls::Remedies;
 use mysql_async::{Error as MyError, ServerError};
-use std::error::Error as _;
-
-/// The codes for a write to a server that has become a replica. 1048 comes from our writes, which
-/// check this too, because the server itself lets administrators write.
-const READ_ONLY: [u16; 4] = [1048, 1290, 1792, 1836];
-
-pub(super) const NO_SUCH_TABLE: u16 = 1146;
-
-/// For a lock wait timeout. Table locks and row locks have the same error code.
-const LOCK_WAIT_MESSAGE: &str = "the server has the table leasehold_lock locked for another session, such as mysqldump, LOCK TABLES or a long transaction: dump with --single-transaction, or keep locks in a database of their own";
-
-/// A Galera node has lost its cluster.
-const GALERA_NOT_READY: u16 = 1047;
-
-const DISCONNECTED: [u16; 4] = [1053, 1927, 2006, 2013];
+use std::error::Error as StdError;
+use std::fmt;
 
 /// True if the connection was lost, or another server has become the primary.
 pub(super) fn needs_reconnect(error: &MyError) -> bool {
     let MyError::Server(server) = error else { return true };
-    server.code == GALERA_NOT_READY
-        || READ_ONLY.contains(&server.code)
-        || DISCONNECTED.contains(&server.code)
+    error_codes::needs_reconnect(server.code)
 }
 
 /// True if the server treated several statements in one request as a syntax error, or has that
@@ -36,11 +22,14 @@ pub(super) fn rejects_multi_statement(error: &MyError) -> bool {
     matches!(error, MyError::Server(server) if [1064, 8130].contains(&server.code))
 }
 
-/// True if the server has certainly rolled back the statement that failed with this error.
+/// True if the statement that failed with this error has certainly had no effect.
 pub(super) fn is_rolled_back(error: &Error) -> bool {
-    // Errors during a commit or a rollback, and those of proxies.
-    let is_uncertain = |code| matches!(code, 1180 | 1181 | 9000..) || DISCONNECTED.contains(&code);
-    server_code(error).is_some_and(|code| !is_uncertain(code))
+    is_too_large(error) || server_code(error).is_some_and(error_codes::is_rolled_back)
+}
+
+/// True if the statement lost against a concurrent one, and has written nothing.
+pub(super) fn is_conflict(error: &Error) -> bool {
+    server_code(error).is_some_and(error_codes::is_conflict)
 }
 
 /// Maps the error of a statement. `setup_sql` creates the table and grants the user its privileges.
@@ -51,31 +40,31 @@ pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
             .caused_by(cause)
             .with_unknown_outcome();
     };
-    let mapped = match server.code {
-        1205 => Error::unavailable(LOCK_WAIT_MESSAGE),
-        1213 | 1317 | 3024 => Error::unavailable("the server aborted the statement: retry"),
-        code if READ_ONLY.contains(&code) => read_only_error("the server"),
-        GALERA_NOT_READY => Error::unavailable("this node has lost its Galera cluster"),
-        1040 | 1203 | 1021 | 1114 => {
-            Error::unavailable("the server has too many connections, or a full disk")
-        }
-        1044 | 1045 | 1142 | 1143 => {
-            // Without a privilege on the table, the server does not reveal whether it exists.
-            Error::permission("the user lacks a privilege").with_fix_sql(setup_sql)
-        }
-        NO_SUCH_TABLE => {
-            let message = "the table is missing; if its database was reset, keep locks in a database of their own";
-            Error::config(message).with_fix_sql(setup_sql)
-        }
-        1665 => Error::config("locks do not work with binlog_format = STATEMENT")
-            .with_fix_sql("SET GLOBAL binlog_format = 'MIXED';"),
-        code if DISCONNECTED.contains(&code) => {
-            Error::unavailable("the server closed the connection").with_unknown_outcome()
-        }
-        code => Error::unexpected_reply(format!("the server returned error {code}")),
-    };
-    mapped.caused_by(server.clone())
+    error_codes::statement_error(server.code, setup_sql).caused_by(server.clone())
 }
+
+/// The error for a request that was not sent, because it exceeds `max_allowed_packet`.
+pub(super) fn too_large_error(size: usize, limit: usize) -> Error {
+    Error::unavailable(error_codes::TOO_LARGE_MESSAGE).caused_by(TooLarge { size, limit })
+}
+
+pub(super) fn is_too_large(error: &Error) -> bool {
+    error.source().is_some_and(|cause| cause.is::<TooLarge>())
+}
+
+#[derive(Debug)]
+struct TooLarge {
+    size: usize,
+    limit: usize,
+}
+
+impl fmt::Display for TooLarge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the request has {} bytes, and the limit is {}", self.size, self.limit)
+    }
+}
+
+impl StdError for TooLarge {}
 
 pub(super) fn is_missing_table(error: &Error) -> bool {
     server_code(error) == Some(NO_SUCH_TABLE)
@@ -88,10 +77,6 @@ pub(super) fn is_from_guard(error: &Error) -> bool {
 
 fn server_code(error: &Error) -> Option<u16> {
     Some(error.source()?.downcast_ref::<ServerError>()?.code)
-}
-
-pub(super) fn read_only_error(server: &str) -> Error {
-    Error::unavailable(format!("{server} accepts no writes (read_only is on): use the primary"))
 }
 
 /// True if the server offers no TLS, or the handshake has failed.
@@ -109,27 +94,13 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
     let database = target.options.db_name().unwrap_or_default();
     let is_plaintext = target.options.ssl_opts().is_none();
     let mapped = match &error {
-        MyError::Server(server) => match server.code {
-            // The error code for this differs between servers.
-            _ if is_plaintext && requires_tls(&server.message) => Error::permission(format!(
-                "{endpoint} accepts clients over TLS only: use mysql+tls://"
-            )),
-            // MariaDB returns the same codes for a user that requires TLS.
-            1045 | 1698 if is_plaintext => Error::permission(format!(
-                "{endpoint} refuses this user or password, or accepts them over TLS only (mysql+tls://)"
-            )),
-            1045 | 1698 => Error::permission(format!("{endpoint} refuses this user or password")),
-            1044 => Error::permission(format!(
-                "{endpoint} has no database {database:?} that this user may use: create it, or grant it"
-            )),
-            1049 => Error::config(format!(
-                "{endpoint} has no database {database:?}: create it, or name another"
-            )),
-            1040 | 1203 | 1226 => {
-                Error::unavailable(format!("{endpoint} has too many connections"))
-            }
-            _ => Error::unavailable(format!("{endpoint} refuses the connection")),
-        },
+        // The error code for this differs between servers.
+        MyError::Server(server) if is_plaintext && requires_tls(&server.message) => {
+            Error::permission(format!("{endpoint} accepts clients over TLS only: use mysql+tls://"))
+        }
+        MyError::Server(server) => {
+            error_codes::login_error(server.code, endpoint, database, is_plaintext)
+        }
         _ => {
             let cause = dial::root_cause(&error);
             #[cfg(feature = "tls")]

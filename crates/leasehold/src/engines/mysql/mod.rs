@@ -5,15 +5,19 @@ mod config;
 mod database;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod error_codes;
 mod errors;
 mod put;
 mod session;
+mod settings;
 #[cfg(target_os = "linux")]
 mod socket;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler};
+use crate::engines::record::batch::{
+    BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE, Scheduler,
+};
 use crate::engines::record::batch_statement::Statement;
 use crate::engines::record::link::{IoTask, Link, Opener};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
@@ -26,7 +30,9 @@ use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value};
 use session::{IDLE_TIMEOUT, Session};
+use settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
 use std::io::ErrorKind as IoErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
@@ -92,17 +98,31 @@ impl BatchDatabase for MysqlOpener {
         if session.has_expired() { link.replace(&session).await } else { Ok(session) }
     }
 
+    fn is_conflict(error: &Error) -> bool {
+        errors::is_conflict(error)
+    }
+
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
+        let name = || vec![Value::from(statement.name.as_str())];
+
         if statement.is_write() {
             let session = MysqlOpener::session(link).await?;
+            if session.settings.writes_lock_table {
+                // A read waits for the row without blocking the writes of other locks.
+                session.run(include_str!("sql/await_row.sql"), name()).await?;
+            }
+
             let result = session.run(put::sql(statement), put::values(statement)).await?;
             if let Some(version) = put::new_version(statement, &result) {
                 return Ok(Write::Done(version));
             }
         }
 
-        let name = vec![Value::from(statement.name.as_str())];
-        let rows = self.query(link, &select_sql("name = ?"), name).await?;
+        let rows = match self.query(link, &select_sql("name = ?"), name()).await {
+            // The queue entry may have been appended.
+            Err(error) if !statement.entry.is_empty() => return Err(error.with_unknown_outcome()),
+            rows => rows?,
+        };
         Ok(not_replaced(statement, rows.first().map_or(Ok(Stored::absent()), parse_row)?))
     }
 
@@ -116,6 +136,12 @@ impl BatchDatabase for MysqlOpener {
                 if self.read_only && errors::is_missing_table(&error) =>
             {
                 Ok(vec![Some(Write::Conflict(Stored::absent())); statements.len()])
+            }
+            // A skipped statement is sent alone, with parameters, which are half the size of literals.
+            Err(BatchError::RolledBack(error))
+                if errors::is_too_large(&error) && statements.len() == 1 =>
+            {
+                Ok(vec![None])
             }
             results => results,
         }
@@ -138,13 +164,22 @@ const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUE
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
     const CAN_ARBITRATE_FALLBACK: bool = true;
+    const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;
 
     fn transaction_check(&self) -> Option<String> {
         Some(include_str!("sql/holds.sql").replace("{writable}", WRITABLE))
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.batcher.database.warning.get().cloned().into_iter().collect()
+        let opener = &self.batcher.database;
+        let mut warnings = Vec::from_iter(opener.warning.get().cloned());
+
+        if opener.writes_lock_table.load(Ordering::Relaxed) && !opener.read_only {
+            warnings.push(format!(
+                "with innodb_autoinc_lock_mode = 0, {AUTOINC_RISK}: {AUTOINC_REMEDY}"
+            ));
+        }
+        warnings
     }
 
     fn notifies(&self) -> bool {
@@ -178,18 +213,20 @@ impl RecordStore for Mysql {
         &self,
         versions: &[(ResourceName, u64)],
     ) -> Result<Vec<(ResourceName, Stored)>, Error> {
-        let condition = vec!["(name = ? AND version <> ?)"; versions.len()].join(" OR ");
-        let values = versions.iter().flat_map(|(name, version)| {
-            [Value::from(name.as_str()), Value::from(version / TOKENS_PER_WRITE)]
-        });
-        let (sql, link) = (select_sql(&condition), self.batcher.link());
-        let rows = self.batcher.database.query(link, &sql, values.collect()).await?;
-        let name = |row| ResourceName::stored(&column::<String>(row, 5)?).map_err(Error::from);
-        rows.iter().map(|row| Ok((name(row)?, parse_row(row)?))).collect()
+        let session = MysqlOpener::session(self.batcher.polling_link()).await?;
+        let mut changed = Vec::new();
+        for versions in versions.chunks(batch::max_names(&session)) {
+            changed.extend(batch::load_changed(&session, versions).await?);
+        }
+        Ok(changed)
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
-        batch::remove(&*MysqlOpener::session(self.batcher.link()).await?, records).await
+        let session = MysqlOpener::session(self.batcher.link()).await?;
+        for records in records.chunks(batch::max_names(&session)) {
+            batch::remove(&session, records).await?;
+        }
+        Ok(())
     }
 
     fn on_timeout(&self, _: &ResourceName) {
@@ -228,14 +265,19 @@ struct MysqlOpener {
     read_only: bool,
     /// Set if this client has created the table in a database that may be an application's.
     warning: OnceLock<String>,
+    /// [`ServerSettings::writes_lock_table`] of the latest connection.
+    writes_lock_table: AtomicBool,
 }
 
 impl Opener for MysqlOpener {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
-        let (conn, setup_sql) = self.target.credentials.on_login(self.connect().await)?;
-        Ok(Session::new(conn, setup_sql, &self.runtime))
+        let (conn, settings) = self.target.credentials.on_login(self.connect().await)?;
+        self.writes_lock_table.store(settings.writes_lock_table, Ordering::Relaxed);
+
+        let setup_sql = self.setup_sql(&settings);
+        Ok(Session::new(conn, settings, setup_sql, &self.runtime))
     }
 
     fn endpoint(&self) -> String {
@@ -245,7 +287,13 @@ impl Opener for MysqlOpener {
 
 impl MysqlOpener {
     fn new(target: Target, runtime: &Runtime, read_only: bool) -> MysqlOpener {
-        MysqlOpener { target, runtime: runtime.clone(), read_only, warning: OnceLock::new() }
+        MysqlOpener {
+            target,
+            runtime: runtime.clone(),
+            read_only,
+            warning: OnceLock::new(),
+            writes_lock_table: AtomicBool::new(false),
+        }
     }
 
     /// Runs a read. A read-only client treats a missing table as empty.
@@ -261,9 +309,13 @@ impl MysqlOpener {
         }
     }
 
-    /// Connects to the host's first address that responds and accepts writes. Also returns the SQL
-    /// that grants the user its privileges.
-    async fn connect(&self) -> Result<(Conn, String), Error> {
+    /// Returns the SQL that grants the user its privileges.
+    fn setup_sql(&self, settings: &ServerSettings) -> String {
+        self.target.setup_sql(&settings.user, self.read_only)
+    }
+
+    /// Connects to the host's first address that responds and accepts writes.
+    async fn connect(&self) -> Result<(Conn, ServerSettings), Error> {
         let (options, endpoint) = (&self.target.with_current_login().await, &self.target.endpoint);
         let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
         let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
@@ -274,16 +326,15 @@ impl MysqlOpener {
             let mut conn = self.target.connect(options).await.map_err(to_error)?;
             #[cfg(target_os = "linux")]
             socket::limit_retransmissions(&conn, address);
-            let row = conn.query_first(format!("SELECT {WRITABLE}, CURRENT_USER()")).await;
-            let (is_writable, user) = row.map_err(to_error)?.unwrap_or((true, String::new()));
-            if !is_writable {
-                return Err(errors::read_only_error(endpoint));
+
+            let settings = ServerSettings::read(&mut conn).await.map_err(to_error)?;
+            if !settings.is_writable {
+                return Err(error_codes::read_only_error(endpoint));
             }
-            let setup_sql = self.target.setup_sql(&user, self.read_only);
-            self.prepare(&mut conn, &setup_sql)
-                .await
-                .map_err(|error| error.with_server(endpoint))?;
-            Ok((conn, setup_sql))
+
+            let prepared = self.prepare(&mut conn, &self.setup_sql(&settings)).await;
+            prepared.map_err(|error| error.with_server(endpoint))?;
+            Ok((conn, settings))
         });
         let connected = dial::first_success(&self.runtime, attempts).await;
         connected.unwrap_or_else(|| Err(dial::no_connection(endpoint, IoErrorKind::NotFound)))
@@ -305,7 +356,7 @@ impl MysqlOpener {
             return Ok(());
         }
         let is_supported = match self.raise_counter(conn).await {
-            Err(MyError::Server(error)) if error.code == errors::NO_SUCH_TABLE => {
+            Err(MyError::Server(error)) if error.code == error_codes::NO_SUCH_TABLE => {
                 self.create_table(conn).await.map_err(to_error)?;
                 self.raise_counter(conn).await
             }

@@ -1,6 +1,7 @@
 //! One connection, which executes one prepared statement or one script at a time.
 
 use super::errors;
+use super::settings::ServerSettings;
 use crate::engines::record::link::IoTask;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
@@ -19,6 +20,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A handle to a connection.
 pub(super) struct Session {
+    pub(super) settings: ServerSettings,
     requests: mpsc::UnboundedSender<(Query, oneshot::Sender<Results>)>,
     /// When the server last responded, by a clock that counts suspend.
     last_used: Arc<Mutex<Instant>>,
@@ -46,14 +48,41 @@ enum Query {
     Script(Vec<String>),
 }
 
+/// An upper bound on the bytes that frame a request, and each of its statements or values.
+const FRAMING_SIZE: usize = 16;
+
+impl Query {
+    /// An upper bound on the size of its largest packet.
+    fn size(&self) -> usize {
+        let value_size = |value: &Value| match value {
+            Value::Bytes(bytes) => FRAMING_SIZE + bytes.len(),
+            _ => FRAMING_SIZE,
+        };
+
+        let content = match self {
+            // The statement is prepared by a request of its own.
+            Query::Prepared(sql, values) => sql.len().max(values.iter().map(value_size).sum()),
+            Query::Script(statements) => {
+                statements.iter().map(|sql| FRAMING_SIZE + sql.len()).sum()
+            }
+        };
+        FRAMING_SIZE + content
+    }
+}
+
 impl Session {
     /// Returns the handle, and the task that serves it until the connection becomes unusable.
-    pub(super) fn new(conn: Conn, setup_sql: String, runtime: &Runtime) -> (Session, IoTask) {
+    pub(super) fn new(
+        conn: Conn,
+        settings: ServerSettings,
+        setup_sql: String,
+        runtime: &Runtime,
+    ) -> (Session, IoTask) {
         let last_used = Arc::new(Mutex::new(runtime.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
         let connection = Connection { conn, setup_sql, multi_statement: true };
         let io_task = connection.serve(inbox, Arc::clone(&last_used), runtime.clone());
-        (Session { requests, last_used, runtime: runtime.clone() }, Box::pin(io_task))
+        (Session { settings, requests, last_used, runtime: runtime.clone() }, Box::pin(io_task))
     }
 
     /// True if so many pings were missed that the server may close the connection at any moment.
@@ -76,6 +105,13 @@ impl Session {
     async fn send(&self, query: Query) -> Results {
         let lost_error = || Error::unavailable("the connection was lost");
         let to_error = |error| ScriptError { index: 0, error };
+
+        // The server would close the connection, which other locks need.
+        let size = query.size();
+        if size > self.settings.max_packet {
+            return Err(to_error(errors::too_large_error(size, self.settings.max_packet)));
+        }
+
         let (reply, response) = oneshot::channel();
         self.requests.send((query, reply)).map_err(|_| to_error(lost_error()))?;
         response.await.unwrap_or_else(|_| Err(to_error(lost_error().with_unknown_outcome())))

@@ -1,6 +1,7 @@
 //! Maps the errors of the PostgreSQL driver to Leasehold's errors.
 
 use super::config::{Host, with_env_hint};
+use super::error_codes;
 use super::sql::Sql;
 use crate::error::Error;
 use crate::net::dial;
@@ -22,25 +23,13 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
             .caused_by(error)
             .with_unknown_outcome();
     };
-    let unavailable = |reason: &str| Error::unavailable(format!("{server} {reason}"));
-    let mapped = match response.code().code() {
-        "42P01" | "3F000" => Error::config("the tables are missing").with_fix_sql(sql.setup_sql()),
-        "42501" => Error::permission("the user lacks a privilege").with_fix_sql(&*sql.grants),
-        "25006" => unavailable(
-            "accepts no writes: it is a standby, or its default_transaction_read_only is on",
-        ),
-        "57014" => unavailable("cancelled the statement"),
-        "40001" | "40P01" | "55P03" | "26000" => unavailable("aborted the statement: retry"),
-        "57P03" => unavailable("is starting or shutting down"),
-        code if code.starts_with("53") => {
-            unavailable("has too many connections, a full disk, or no free memory")
-        }
-        code if code.starts_with("57") || code.starts_with("08") => {
-            unavailable("closed the connection").with_unknown_outcome()
-        }
-        code => Error::unexpected_reply(format!("{server} returned error {code}")),
-    };
-    mapped.caused_by(response)
+    error_codes::to_error(response.code().code(), server, sql).caused_by(response)
+}
+
+/// True if the statement lost against a concurrent one, and has written nothing.
+pub(super) fn is_conflict(error: &Error) -> bool {
+    let response = error.source().and_then(|cause| cause.downcast_ref::<DbError>());
+    response.is_some_and(|response| error_codes::is_conflict(response.code().code()))
 }
 
 /// True if the server has certainly rolled back the statement that failed with this error.
@@ -111,7 +100,13 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
         Some(state) if *state == SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             Error::permission(format!("{endpoint} does not know this user, or refuses this host"))
         }
-        Some(state) if *state == SqlState::UNDEFINED_DATABASE => {
+        Some(_) if is_from_pooler(&error, "authentication failed") => {
+            Error::permission(format!("{endpoint} refuses this user or password"))
+        }
+        Some(state)
+            if *state == SqlState::UNDEFINED_DATABASE
+                || is_from_pooler(&error, "no such database") =>
+        {
             let name = host.config.get_dbname().or(host.config.get_user()).unwrap_or_default();
             Error::config(format!(
                 "{endpoint} has no database {name:?}: create it, or name another"
@@ -142,6 +137,13 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
         },
     };
     mapped.caused_by(cause)
+}
+
+/// PgBouncer has one code for all of its errors, so only their texts differ.
+fn is_from_pooler(error: &PgError, text: &str) -> bool {
+    error.as_db_error().is_some_and(|response| {
+        *response.code() == SqlState::PROTOCOL_VIOLATION && response.message().contains(text)
+    })
 }
 
 /// True if the handshake has failed, or the server has rejected the login over TLS. With

@@ -3,6 +3,7 @@
 mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod error_codes;
 mod errors;
 mod pgpass;
 mod sql;
@@ -12,7 +13,7 @@ mod tls;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{Batcher, Scheduler};
+use crate::engines::record::batch::{Batcher, MAX_BATCH_SIZE, Scheduler};
 use crate::engines::record::batch_statement::Statement;
 use crate::engines::record::link::{IoTask, Opener, drive};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
@@ -95,6 +96,7 @@ impl RecordStore for Postgres {
     const NAME: &'static str = "postgres";
     const CAN_ARBITRATE_FALLBACK: bool = true;
     const TIMELINE_MARKER: &'static str = sql::TIMELINE_MARKER;
+    const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;
 
     fn transaction_check(&self) -> Option<String> {
         Some(self.batcher.database.target.sql.check_hold.clone())
@@ -140,6 +142,13 @@ impl RecordStore for Postgres {
         rows.iter()
             .map(|row| Ok((statements::row_name(row)?.to_owned(), parse_row(row)?)))
             .collect()
+    }
+
+    async fn load_changed(
+        &self,
+        versions: &[(ResourceName, u64)],
+    ) -> Result<Vec<(ResourceName, Stored)>, Error> {
+        self.batcher.database.load_changed(self.batcher.polling_link(), versions).await
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {

@@ -1,15 +1,14 @@
 //! Executes the reads and writes of records, one at a time or in batches.
 
-use super::{PgOpener, Session, errors, sql};
+use super::{PgOpener, Session, error_codes, errors, sql};
 use crate::engines::record::batch::{BatchDatabase, BatchError};
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Stored, Write};
 use crate::error::{Error, ErrorKind};
-use leasehold_core::Instant;
+use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use tokio_postgres::Row;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 
 type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
@@ -17,6 +16,10 @@ type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 impl BatchDatabase for PgOpener {
     fn can_batch(statement: &Statement) -> bool {
         !statement.entry.contains(sql::TIMELINE_MARKER)
+    }
+
+    fn is_conflict(error: &Error) -> bool {
+        errors::is_conflict(error)
     }
 
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
@@ -62,6 +65,27 @@ impl PgOpener {
     async fn load(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
         let rows = self.query(link, sql::LOAD, &[&statement.name.as_str()]).await?;
         rows.first().map_or(Ok(Stored::absent()), parse_row).map(Write::Conflict)
+    }
+
+    /// See [`RecordStore::load_changed`](crate::engines::record::store::RecordStore::load_changed).
+    pub(super) async fn load_changed(
+        &self,
+        link: &Link<Session>,
+        versions: &[(ResourceName, u64)],
+    ) -> Result<Vec<(ResourceName, Stored)>, Error> {
+        let names: Vec<&str> = versions.iter().map(|(name, _)| name.as_str()).collect();
+        let rows = self.query(link, sql::LOAD_MANY, &[&names]).await?;
+
+        let mut records = FxHashMap::default();
+        for row in &rows {
+            records.insert(row_name(row)?, parse_row(row)?);
+        }
+
+        let changed = versions.iter().filter_map(|(name, version)| {
+            let stored = records.remove(name.as_str()).unwrap_or_else(Stored::absent);
+            (stored.version != *version).then(|| (name.clone(), stored))
+        });
+        Ok(changed.collect())
     }
 
     async fn create(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
@@ -152,8 +176,7 @@ impl PgOpener {
             };
         }
         rows.map_err(|error| {
-            if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
-                // Another server has become the primary.
+            if error.code().is_some_and(|state| error_codes::needs_reconnect(state.code())) {
                 link.reconnect();
             }
             errors::statement_error(error, &self.target.sql)

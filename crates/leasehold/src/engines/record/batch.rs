@@ -4,7 +4,7 @@
 //! other transactions have locked. A skipped statement is retried alone, on a connection that
 //! carries no renewals, and waits for its row there.
 
-use super::batch_queue::{Class, MAX_BATCH_SIZE, Pending, Queue, Response, Role};
+use super::batch_queue::{Class, Pending, Queue, Response, Role};
 use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
@@ -16,6 +16,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
+
+pub(crate) use super::batch_queue::MAX_BATCH_SIZE;
 
 /// How long a skipped statement is retried. The servers' own lock timeouts are as long.
 const ROW_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,6 +41,12 @@ pub(crate) trait BatchDatabase: Opener {
     /// False for a statement that only [`execute`](BatchDatabase::execute) supports.
     fn can_batch(_: &Statement) -> bool {
         true
+    }
+
+    /// True if a statement failed only because of a concurrent one. It is retried like a statement
+    /// that was skipped.
+    fn is_conflict(_: &Error) -> bool {
+        false
     }
 
     /// Waits until a statement can be sent at once.
@@ -67,7 +75,7 @@ pub(crate) trait BatchDatabase: Opener {
 /// Why a batch has no results.
 #[derive(Debug)]
 pub(crate) enum BatchError {
-    /// The server has rolled it back, perhaps because of one of its statements.
+    /// It had no effect, perhaps because of its size or of one of its statements.
     RolledBack(Error),
     /// It must not be repeated.
     Failed(Error),
@@ -130,6 +138,11 @@ impl<D: BatchDatabase> Batcher<D> {
     /// The connection for statements that are not batched. They must not wait for a row lock.
     pub(crate) fn link(&self) -> &Link<D::Session> {
         self.links.get_or_open(self.main_connection())
+    }
+
+    /// The connection for polls. A client with several locks has one that carries no renewals.
+    pub(crate) fn polling_link(&self) -> &Link<D::Session> {
+        if self.links.is_open(1) { self.links.get_or_open(1) } else { self.link() }
     }
 
     pub(crate) fn close(&self) {
@@ -310,6 +323,13 @@ impl<D: BatchDatabase> Batcher<D> {
                 }
             }
             Err(BatchError::RolledBack(_)) if batch.len() > 1 => queue.split(batch),
+            Err(BatchError::RolledBack(error) | BatchError::Failed(error))
+                if D::is_conflict(&error) && !error.outcome_unknown() =>
+            {
+                for Pending { statement, reply, .. } in batch {
+                    let _ = reply.send(Response::Skipped(statement));
+                }
+            }
             Err(BatchError::RolledBack(error) | BatchError::Failed(error)) => {
                 for pending in batch {
                     let _ = pending.reply.send(Response::Executed(Err(error.clone())));

@@ -10,12 +10,13 @@ use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
 /// The maximum number of statements in a batch. A renewal waits for one batch at most.
-pub(super) const MAX_BATCH_SIZE: usize = 256;
+pub(crate) const MAX_BATCH_SIZE: usize = 256;
 
 /// Renewals leave some room, so that releases get through while thousands of locks are renewed.
 const MAX_RENEWALS_PER_BATCH: usize = MAX_BATCH_SIZE - 32;
 
-/// The maximum size of a batch of several statements, far below MySQL's `max_allowed_packet`.
+/// The maximum size of the names and records in a batch of several statements. Its SQL may be much
+/// larger. If that exceeds a limit of the server, the batch is [split](Queue::split).
 const MAX_BATCH_BYTES: usize = 256 * 1024;
 
 /// A statement and its caller.

@@ -156,8 +156,9 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn forget(&self, claim: ClaimId) {
-        self.shared.locks.claims.remove(claim);
-        self.shared.poller.remove_waiter(claim);
+        if let Some(name) = self.shared.locks.claims.remove(claim) {
+            self.shared.poller.remove_waiter(claim, &name);
+        }
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
@@ -346,7 +347,7 @@ impl<S: RecordStore> Shared<S> {
         // Poll for a waiter's grant if no notification will report it.
         let is_waiting = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
         if is_notified || !is_waiting {
-            self.poller.remove_waiter(request.claim);
+            self.poller.remove_waiter(request.claim, &request.resource);
         } else if self.poller.add_waiter(request.claim, &request.resource) {
             let shared = Arc::clone(self);
             self.locks.runtime.spawn(async move { shared.poller.run(&shared.locks).await });

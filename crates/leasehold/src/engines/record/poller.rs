@@ -59,11 +59,14 @@ impl Poller {
         must_start
     }
 
-    pub(super) fn remove_waiter(&self, claim: ClaimId) {
-        self.records.locked().retain(|_, entry| {
-            entry.waiters.retain(|waiter| *waiter != claim);
-            !entry.waiters.is_empty()
-        });
+    pub(super) fn remove_waiter(&self, claim: ClaimId, name: &ResourceName) {
+        let mut records = self.records.locked();
+        let Some(entry) = records.get_mut(name) else { return };
+
+        entry.waiters.retain(|waiter| *waiter != claim);
+        if entry.waiters.is_empty() {
+            records.remove(name);
+        }
     }
 
     /// Returns false once no claim waits. The next waiter then starts [`Poller::run`] again.
@@ -77,19 +80,7 @@ impl Poller {
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>) {
         while self.keep_running() {
             let now = locks.runtime.now();
-            let due: Vec<(ResourceName, u64)> = {
-                let mut records = self.records.locked();
-                let due = records.iter_mut().filter(|(_, entry)| entry.due <= now);
-                due.map(|(name, entry)| {
-                    entry.due = now + entry.interval;
-                    // A client of another engine may hold the lock for a long time.
-                    if S::POLLING.backoff || entry.version == Stored::FOREIGN_VERSION {
-                        entry.interval = S::POLLING.max.min(entry.interval * 2);
-                    }
-                    (name.clone(), entry.version)
-                })
-                .collect()
-            };
+            let due = self.take_due(now, S::POLLING, S::MAX_POLL_SIZE);
             if !due.is_empty() {
                 // Ignore errors: the waiters' own requests report them.
                 let changed = locks
@@ -105,6 +96,26 @@ impl Poller {
             }
             self.wait_for_next_poll(locks).await;
         }
+    }
+
+    /// Returns up to `limit` records that are due, with their versions, and schedules their next
+    /// poll. The most overdue records go first, so that each gets its turn.
+    fn take_due(&self, now: Instant, polling: Polling, limit: usize) -> Vec<(ResourceName, u64)> {
+        let mut records = self.records.locked();
+        let mut due: Vec<_> = records.iter_mut().filter(|(_, entry)| entry.due <= now).collect();
+        if due.len() > limit {
+            due.select_nth_unstable_by_key(limit, |(_, entry)| entry.due);
+            due.truncate(limit);
+        }
+
+        for (_, entry) in &mut due {
+            entry.due = now + entry.interval;
+            // A client of another engine may hold the lock for a long time.
+            if polling.backoff || entry.version == Stored::FOREIGN_VERSION {
+                entry.interval = polling.max.min(entry.interval * 2);
+            }
+        }
+        due.into_iter().map(|(name, entry)| (name.clone(), entry.version)).collect()
     }
 
     /// Waits until a poll is due, a waiter is added, or the store reports a change.
@@ -159,11 +170,30 @@ mod tests {
         let (poller, name) = (Poller::default(), ResourceName::new("a").unwrap());
         let [one, two, three] = [1, 2, 3].map(|number| ClaimId::new(1, number));
         assert!(poller.add_waiter(one, &name));
-        poller.remove_waiter(one);
+        poller.remove_waiter(one, &name);
         assert!(!poller.add_waiter(two, &name), "the first task is still running");
         assert!(poller.keep_running());
-        poller.remove_waiter(two);
+        poller.remove_waiter(two, &name);
         assert!(!poller.keep_running());
         assert!(poller.add_waiter(three, &name));
+    }
+
+    #[test]
+    fn limited_polls_reach_every_record_in_turn() {
+        let poller = Poller::default();
+        for number in 0..100 {
+            let name = ResourceName::new(&number.to_string()).unwrap();
+            poller.add_waiter(ClaimId::new(1, number), &name);
+        }
+        let polling = Polling { base: MIN_POLL_INTERVAL, max: MIN_POLL_INTERVAL, backoff: false };
+
+        let mut polls: BTreeMap<ResourceName, u32> = BTreeMap::new();
+        for second in 1..=30 {
+            let due = poller.take_due(Instant::from_nanos(second * 1_000_000_000), polling, 10);
+            assert_eq!(due.len(), 10);
+            due.into_iter().for_each(|(name, _)| *polls.entry(name).or_default() += 1);
+        }
+
+        assert_eq!(polls.into_values().collect::<Vec<_>>(), [3; 100]);
     }
 }

@@ -60,6 +60,9 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         backoff: false,
     };
 
+    /// The maximum number of records in one poll. The other records that are due are polled next.
+    const MAX_POLL_SIZE: usize = usize::MAX;
+
     const QUEUE_LIMIT: QueueLimit = QueueLimit::DATABASE;
 
     /// Returns the record for `inspect`, if its leases probably expire sooner than is certain.
@@ -370,10 +373,12 @@ impl Claims {
         });
     }
 
-    pub(crate) fn remove(&self, claim: ClaimId) {
-        if let Some(removed) = self.open().remove(&claim) {
-            self.locks().remove_claim(&removed.name);
-        }
+    /// Removes a claim, and returns the name of its lock.
+    pub(crate) fn remove(&self, claim: ClaimId) -> Option<ResourceName> {
+        let mut open = self.open();
+        let removed = open.remove(&claim)?;
+        self.locks().remove_claim(&removed.name);
+        Some(removed.name)
     }
 
     pub(crate) fn contains(&self, claim: ClaimId) -> bool {

@@ -1,0 +1,39 @@
+//! The server settings that a client cannot override, and must adapt to.
+
+use super::WRITABLE;
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error as MyError};
+
+pub(super) const AUTOINC_RISK: &str =
+    "a write that waits for one lock's row can block the renewals of all other locks";
+
+pub(super) const AUTOINC_REMEDY: &str =
+    "set innodb_autoinc_lock_mode to 1 or 2, and restart the server";
+
+/// What a new connection has learned about its server.
+pub(super) struct ServerSettings {
+    pub(super) is_writable: bool,
+    /// The account, as `NAME@HOST`.
+    pub(super) user: String,
+    /// The size of the largest request in bytes. A larger one closes the connection.
+    pub(super) max_packet: usize,
+    /// True with `innodb_autoinc_lock_mode = 0`. Each write then has the table's AUTO-INC lock
+    /// until it ends, even while it waits for a row.
+    pub(super) writes_lock_table: bool,
+}
+
+impl ServerSettings {
+    pub(super) async fn read(conn: &mut Conn) -> Result<ServerSettings, MyError> {
+        let sql = format!(
+            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0"
+        );
+        let row = conn.query_first(sql).await?;
+        let (is_writable, user, server_limit, writes_lock_table) =
+            row.unwrap_or((true, String::new(), usize::MAX, false));
+
+        // The URL can give the driver a limit of its own.
+        let driver_limit = conn.opts().max_allowed_packet().unwrap_or(usize::MAX);
+        let max_packet = driver_limit.min(server_limit);
+        Ok(ServerSettings { is_writable, user, max_packet, writes_lock_table })
+    }
+}
