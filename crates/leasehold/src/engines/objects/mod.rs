@@ -280,6 +280,16 @@ impl RecordStore for Objects {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        // Older releases of MinIO ignore `If-Match` for a missing object (minio/minio#21526), so a
+        // renewal would restore a deleted lock. A change with a time base follows a recent read.
+        let is_blind_renewal = change.time_base.is_none() && !change.text.is_empty();
+        if is_blind_renewal && self.bucket.http.is_minio() {
+            let stored = self.load(name).await?;
+            if stored.version != change.version {
+                return Ok(Write::Conflict(stored));
+            }
+        }
+
         let (sent_at, text) =
             (leases::now(&self.runtime), self.leases.add_stamps(name, change.text));
         if self.cached_version(name).is_some_and(|cached| cached.write == change.version)

@@ -9,7 +9,7 @@ use crate::runtime::{Runtime, Unpoisoned};
 use chrono::DateTime;
 use leasehold_core::Instant;
 use pool::HttpPool;
-use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
+use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER, SERVER};
 use reqwest::{StatusCode, Url};
 use std::error::Error as StdError;
 use std::fmt;
@@ -62,6 +62,8 @@ struct ServiceState {
     paused_until: Instant,
     /// Until then, the service is assumed to limit the rate of writes to an object.
     write_limit_until: Instant,
+    /// True once a response has named MinIO as its server.
+    is_minio: bool,
 }
 
 impl Http {
@@ -76,6 +78,7 @@ impl Http {
             last_date: None,
             paused_until: Instant::from_nanos(0),
             write_limit_until: Instant::from_nanos(0),
+            is_minio: false,
         };
         Ok(Http { runtime: runtime.clone(), state: Mutex::new(state) })
     }
@@ -119,7 +122,11 @@ impl Http {
         self.state.locked().last_date.is_some()
     }
 
-    /// Records the `Date` and `Retry-After` headers of a response.
+    pub(crate) fn is_minio(&self) -> bool {
+        self.state.locked().is_minio
+    }
+
+    /// Records the `Date`, `Server` and `Retry-After` headers of a response.
     pub(crate) fn on_response(&self, status: StatusCode, headers: &HeaderMap) {
         let (now, mut state) = (self.runtime.now(), self.state.locked());
         if let Some(date) =
@@ -127,6 +134,7 @@ impl Http {
         {
             state.last_date = Some((date.timestamp(), now));
         }
+        state.is_minio |= header_text(headers, &SERVER).is_some_and(|it| it.starts_with("MinIO"));
         if is_throttled(status)
             && let Some(seconds) =
                 header_text(headers, &RETRY_AFTER).and_then(|value| value.parse().ok())
