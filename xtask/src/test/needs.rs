@@ -54,6 +54,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         "databases" => &[&SQL],
         "fence" => &[&SQL, &[Redis]],
         "group_commit" | "many_locks" | "transactions" => &[&SQL, &[Pgbouncer]],
+        "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],
+        "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],
         "migrations" => &[&SQL, &[Python]],
         "doctor" => &[&SQL, &[Redis, Lua, Openssl, Sqlite]],
 
