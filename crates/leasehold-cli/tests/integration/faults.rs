@@ -191,6 +191,25 @@ fn rapidly_forking_tree_is_killed() {
     assert!(is_tree_gone(&dir));
 }
 
+/// The idle processes make each walk of the tree so slow that it finds a new process.
+#[test]
+fn large_tree_that_keeps_forking_is_killed() {
+    let dir = TestDir::new();
+    let script = "
+        trap '' TERM
+        exec 9>tree; flock 9
+        for _ in {1..600}; do sleep 20 & done
+        while ((SECONDS < 15)); do sleep 2 & sleep 0.002; done
+        touch survived";
+
+    let mut holder =
+        dir.start("holder", &["run", "a", "--ttl", "4s", "--no-renew", "--", "bash", "-c", script]);
+
+    assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("holder.err"));
+    assert!(!dir.path("survived").exists(), "the command has outlived its lease");
+    assert!(is_tree_gone(&dir));
+}
+
 #[test]
 fn stopped_tree_is_killed() {
     let dir = TestDir::new();

@@ -35,12 +35,17 @@ pub struct SignalCount {
     pub unkillable: usize,
 }
 
-/// Sends `signal` once to each descendant of `root`, parents first, until a walk finds no new one.
-/// Skips `spared` children of `root`, and their descendants.
+/// A tree that ignores a signal may fork faster than it can be walked. Without this limit, the
+/// keeper would keep sending SIGTERM past the deadline, and never get to the kill.
+const MAX_WALKS: usize = 3;
+
+/// Sends `signal` once to each descendant of `root`, parents first. Skips `spared` children of
+/// `root`, and their descendants. May miss the newest processes of a tree that keeps forking.
 pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCount {
     let mut count = SignalCount::default();
     let mut seen = spared.clone();
-    loop {
+
+    for _ in 0..MAX_WALKS {
         let seen_before = seen.len();
         walk(root, &mut seen, spared, &mut |pid| match kill_process(pid, signal) {
             Ok(()) => {
@@ -54,13 +59,17 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
             Err(_) => {}
         });
         if seen.len() == seen_before {
-            return count;
+            break;
         }
     }
+
+    count
 }
 
 /// Kills every descendant of `root`. Processes that were forked meanwhile are stopped first, so
 /// that they can neither fork nor vanish from the walk. Then they are killed.
+///
+/// The caller reaps its children and repeats this until none is left.
 pub fn kill_all(root: Pid, spared: &HashSet<Pid>) -> SignalCount {
     // Most trees do not fork meanwhile, and stopping first would cost each process a time slice.
     signal_all(root, Signal::KILL, spared);
@@ -168,7 +177,8 @@ pub fn children_of(root: Pid) -> HashSet<Pid> {
 fn walk(root: Pid, seen: &mut HashSet<Pid>, spared: &HashSet<Pid>, visit: &mut impl FnMut(Pid)) {
     let mut stack = vec![root];
     while let Some(parent) = stack.pop() {
-        for child in children(parent) {
+        // The newest child is listed last, and is the most likely to fork and exit next.
+        for child in children(parent).into_iter().rev() {
             if spared.contains(&child) {
                 continue;
             }
