@@ -1,11 +1,13 @@
 //! On every store, a renewal never creates a record: the holder of a deleted lock learns of its loss.
 
+use crate::support::cluster::RedisCluster;
 use crate::support::databases::Database;
 use crate::support::redlock::Servers;
 use crate::support::scenarios::until;
 use crate::support::sqlite;
 use futures_util::future::join_all;
-use leasehold::{Client, Guard, GuardState, Lock};
+use leasehold::engines::memory::MemoryStore;
+use leasehold::{Client, Guard, GuardState, Lock, ResourceName};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::kubernetes::Namespace;
 use leasehold_testkit::minio::MinioServer;
@@ -19,11 +21,24 @@ const TTL: Duration = Duration::from_secs(12);
 /// Enough locks that their renewals share a commit on a database.
 const MANY: usize = 8;
 
+async fn assert_renewals_create_nothing(url: &str, delete: impl Fn(&[&str])) {
+    assert_holders_lose_deleted_locks(url, None, delete).await;
+}
+
 /// Deletes the records of held locks with `delete`, which gets their names. One client has a single
 /// lock, and the other has many locks of several kinds.
-async fn assert_renewals_create_nothing(url: &str, delete: impl Fn(&[&str])) {
-    let with_one = Client::connect(url).await.unwrap();
-    let with_many = Client::connect(url).await.unwrap();
+async fn assert_holders_lose_deleted_locks(
+    url: &str,
+    fallback: Option<&str>,
+    delete: impl Fn(&[&str]),
+) {
+    let connect = async || match fallback {
+        Some(fallback) => Client::builder().fallback(fallback).connect(url).await.unwrap(),
+        None => Client::connect(url).await.unwrap(),
+    };
+    let with_one = connect().await;
+    let with_many = connect().await;
+
     let mut locks = vec![with_one.mutex("only").unwrap()];
     locks.extend((0..MANY).map(|number| with_many.mutex(format!("mutex-{number}")).unwrap()));
     // Redlock has only mutexes.
@@ -96,6 +111,33 @@ async fn redis_renewal_creates_no_record() {
     let server = RedisServer::start();
 
     assert_renewals_create_nothing(&server.url(), |names| delete_keys(&server, names)).await;
+}
+
+#[tokio::test]
+async fn cluster_renewal_creates_no_record() {
+    let cluster = RedisCluster::start(0);
+
+    let delete = |names: &[&str]| cluster.nodes.iter().for_each(|node| delete_keys(node, names));
+    assert_renewals_create_nothing(&cluster.url(), delete).await;
+}
+
+#[tokio::test]
+async fn renewal_with_a_fallback_creates_no_record() {
+    let server = RedisServer::start();
+    let database = Database::postgres();
+
+    let delete = |names: &[&str]| delete_keys(&server, names);
+    assert_holders_lose_deleted_locks(&server.url(), Some(&database.url()), delete).await;
+}
+
+#[tokio::test]
+async fn memory_renewal_creates_no_record() {
+    let store = MemoryStore::named("deleted-records");
+
+    let delete = |names: &[&str]| {
+        names.iter().for_each(|name| store.expire(&ResourceName::new(name).unwrap()));
+    };
+    assert_renewals_create_nothing("memory:deleted-records", delete).await;
 }
 
 #[tokio::test]
