@@ -109,6 +109,11 @@ impl MysqlServer {
         self.port
     }
 
+    /// Returns the server's error log.
+    pub fn log(&self) -> String {
+        read_text(&self.folder.join("log"))
+    }
+
     /// Executes a statement, and returns its rows as text.
     pub fn query(&self, sql: &str) -> Vec<String> {
         self.try_query(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))

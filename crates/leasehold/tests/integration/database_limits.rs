@@ -103,9 +103,19 @@ async fn mysql_batches_fit_max_allowed_packet() {
     let database = Database::mysql_with(&["--max-allowed-packet=64K"]);
     let client = Client::connect(&database.url()).await.unwrap();
 
-    let guards = acquire_all(&mutexes(&client, &"x".repeat(500), 64, TTL)).await;
-
+    let mut guards = acquire_all(&mutexes(&client, &"x".repeat(500), 256, TTL * 2)).await;
     assert_renewed(&guards).await;
+
+    // A release has a fixed timeout, so few are sent at once. They still exceed one packet.
+    while !guards.is_empty() {
+        for released in join_all(guards.drain(..32).map(Guard::release)).await {
+            released.unwrap();
+        }
+    }
+
+    assert_eq!(database.query("SELECT COUNT(*) FROM {table} WHERE body <> ''"), ["0"]);
+    let Database::Mysql(server) = &database else { unreachable!() };
+    assert!(!server.log().contains("Got a packet bigger"), "the server has closed a connection");
 }
 
 /// Its hex literal exceeds the limit, whereas a parameter does not.

@@ -98,6 +98,15 @@ impl BatchDatabase for MysqlOpener {
         if session.has_expired() { link.replace(&session).await } else { Ok(session) }
     }
 
+    /// The session checks the real size. But a batch that fails there is built again for each
+    /// halving, on the thread that also sends the renewals.
+    fn max_batch_bytes(session: &Session) -> usize {
+        // A name occurs up to eight times in the SQL, in hex.
+        const MAX_EXPANSION: usize = 16;
+
+        session.settings.max_packet / MAX_EXPANSION
+    }
+
     fn is_conflict(error: &Error) -> bool {
         errors::is_conflict(error)
     }

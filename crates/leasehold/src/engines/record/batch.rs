@@ -4,7 +4,7 @@
 //! other transactions have locked. A skipped statement is retried alone, on a connection that
 //! carries no renewals, and waits for its row there.
 
-use super::batch_queue::{Class, Pending, Queue, Response, Role};
+use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role};
 use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
@@ -41,6 +41,11 @@ pub(crate) trait BatchDatabase: Opener {
     /// False for a statement that only [`execute`](BatchDatabase::execute) supports.
     fn can_batch(_: &Statement) -> bool {
         true
+    }
+
+    /// The size of the names and records with which a batch probably fits the server's limit.
+    fn max_batch_bytes(_: &Self::Session) -> usize {
+        MAX_BATCH_BYTES
     }
 
     /// True if a statement failed only because of a concurrent one. It is retried like a statement
@@ -251,7 +256,9 @@ impl<D: BatchDatabase> Batcher<D> {
         // The batch is formed afterwards, since callers may give up while a connection opens.
         let session = D::session(link).await;
         let role = self.roles()[connection];
-        let batch = self.scheduler.queue.locked().take_batch(connection, role);
+        let max_bytes = session.as_deref().map_or(MAX_BATCH_BYTES, D::max_batch_bytes);
+        let batch = self.scheduler.queue.locked().take_batch(connection, role, max_bytes);
+
         if !batch.is_empty() {
             let results = match session {
                 Ok(_) => self.send(link, &batch, role).await,

@@ -17,7 +17,7 @@ const MAX_RENEWALS_PER_BATCH: usize = MAX_BATCH_SIZE - 32;
 
 /// The maximum size of the names and records in a batch of several statements. Its SQL may be much
 /// larger. If that exceeds a limit of the server, the batch is [split](Queue::split).
-const MAX_BATCH_BYTES: usize = 256 * 1024;
+pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
 
 /// A statement and its caller.
 #[derive(Debug)]
@@ -189,8 +189,13 @@ impl Queue {
     /// Takes the next batch of a reserved connection. If it is empty, the connection is idle again.
     ///
     /// The batch is sorted by name. All clients lock rows in that order, so they cannot deadlock.
-    pub(super) fn take_batch(&mut self, connection: usize, role: Role) -> Vec<Pending> {
-        let mut batch = Batch::new(connection);
+    pub(super) fn take_batch(
+        &mut self,
+        connection: usize,
+        role: Role,
+        max_bytes: usize,
+    ) -> Vec<Pending> {
+        let mut batch = Batch::new(connection, max_bytes.min(MAX_BATCH_BYTES));
         let has_renewals = role.classes.contains(&Class::Renewal)
             && !self.by_class[Class::Renewal as usize].is_empty();
         if role.may_wait && !has_renewals {
@@ -232,12 +237,13 @@ struct Batch {
     loaded: FxHashSet<ResourceName>,
     max_size: usize,
     bytes: usize,
+    max_bytes: usize,
 }
 
 impl Batch {
-    fn new(connection: usize) -> Batch {
+    fn new(connection: usize, max_bytes: usize) -> Batch {
         let (members, loaded) = Default::default();
-        Batch { connection, members, loaded, max_size: MAX_BATCH_SIZE, bytes: 0 }
+        Batch { connection, members, loaded, max_size: MAX_BATCH_SIZE, bytes: 0, max_bytes }
     }
 
     /// Moves statements from the front of `queue` while they fit. Drops those whose caller has
@@ -271,7 +277,7 @@ impl Batch {
     fn has_room_for(&self, next: &Pending) -> bool {
         self.members.is_empty()
             || self.members.len() < self.max_size.min(next.max_batch_size)
-                && self.bytes + next.statement.size() <= MAX_BATCH_BYTES
+                && self.bytes + next.statement.size() <= self.max_bytes
     }
 
     /// Returns false if the statement must wait for another one with its name.
@@ -321,7 +327,7 @@ mod tests {
         }
 
         fn take_texts(&mut self, connection: usize) -> Vec<String> {
-            let batch = self.queue.take_batch(connection, ALL_CLASSES);
+            let batch = self.queue.take_batch(connection, ALL_CLASSES, MAX_BATCH_BYTES);
             batch.into_iter().map(|pending| pending.statement.text).collect()
         }
     }
@@ -410,6 +416,16 @@ mod tests {
     }
 
     #[test]
+    fn batch_respects_the_size_limit_of_its_server() {
+        let mut fixture = Fixture::default();
+        for lock in ["a", "b", "c"] {
+            fixture.write(lock, &"x".repeat(99));
+        }
+
+        assert_eq!(fixture.queue.take_batch(0, ALL_CLASSES, 299).len(), 2);
+    }
+
+    #[test]
     fn only_one_statement_at_a_time_waits_for_its_row() {
         let mut fixture = Fixture::default();
         let (first, second) = (fixture.pending("a", ""), fixture.pending("b", ""));
@@ -417,7 +433,8 @@ mod tests {
 
         assert!(fixture.queue.push_solo(first).is_none());
         let second = fixture.queue.push_solo(second).unwrap();
-        assert_eq!(fixture.queue.take_batch(1, Role { may_wait: true, ..ALL_CLASSES }).len(), 1);
+        let waiting_role = Role { may_wait: true, ..ALL_CLASSES };
+        assert_eq!(fixture.queue.take_batch(1, waiting_role, MAX_BATCH_BYTES).len(), 1);
         let second = fixture.queue.push_solo(second).unwrap();
         fixture.queue.finish(1);
         assert!(fixture.queue.push_solo(second).is_none());
