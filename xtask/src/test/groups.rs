@@ -265,7 +265,16 @@ fn long_groups() -> Vec<Group> {
 
     // These repeat MariaDB's tests on Oracle's MySQL, which is a large download.
     let mysql = Needs::for_all_tests(&[Tool::OracleMysql]);
-    let modules = ["conformance", "fence", "group_commit", "records", "transactions"];
+    let modules = [
+        "conformance",
+        "database_errors",
+        "database_limits",
+        "deleted_records",
+        "fence",
+        "group_commit",
+        "records",
+        "transactions",
+    ];
     let suites = Selection { only: &["mysql"], ..Selection::new(&modules) };
     groups.push(Group::new(
         "mysql-9/faults",
