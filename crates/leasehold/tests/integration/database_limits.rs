@@ -97,6 +97,41 @@ async fn postgres_checks_of_one_lock_can_overlap() {
     assert!(second.is_ok(), "the second check waits for the first transaction");
 }
 
+/// The renewal waits for the outer transaction, and that waits for the inner check.
+#[tokio::test]
+async fn postgres_nested_checks_do_not_starve_a_lock() {
+    let database = Database::postgres();
+    let client = Client::connect(&database.url()).await.unwrap();
+    let guard = client.mutex("order").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+    let check = guard.transaction_check().unwrap();
+    let mut outer = PgConnection::connect(&database.url()).await.unwrap();
+    let mut inner = PgConnection::connect(&database.url()).await.unwrap();
+
+    let transactions = async {
+        let query = || {
+            sqlx::query(AssertSqlSafe(check.sql.clone())).bind(&check.resource).bind(&check.claim)
+        };
+        loop {
+            let mut transaction = outer.begin().await.unwrap();
+            query().execute(&mut *transaction).await.unwrap();
+
+            // The inner check always comes at the worst moment: while a renewal waits.
+            let waiters = "SELECT 1 FROM pg_locks WHERE NOT granted";
+            while inner.fetch_optional(waiters).await.unwrap().is_none() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+
+            query().execute(&mut inner).await.unwrap();
+            transaction.commit().await.unwrap();
+        }
+    };
+
+    tokio::select! {
+        () = assert_renewed(from_ref(&guard)) => {}
+        () = transactions => {}
+    }
+}
+
 /// The limit is below the size of a batch with all claims or all renewals.
 #[tokio::test]
 async fn mysql_batches_fit_max_allowed_packet() {
