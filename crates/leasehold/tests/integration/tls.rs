@@ -96,6 +96,22 @@ async fn redis_verifies_tls_server() {
 }
 
 #[tokio::test]
+async fn unusable_certificate_does_not_spoil_a_ca_file() {
+    let certificates = Certificates::new();
+    let (_server, port) = start_redis(&certificates);
+    let unusable = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let authority = std::fs::read_to_string(certificates.path("ca.crt")).unwrap();
+    let file = certificates.path("bundle.crt");
+    let url = format!("rediss://localhost:{port}?ca={file}");
+
+    std::fs::write(&file, unusable).unwrap();
+    assert!(open_error(&url).await.1.contains("cannot be used"));
+
+    std::fs::write(&file, format!("{unusable}{authority}")).unwrap();
+    check_verification(&url).await;
+}
+
+#[tokio::test]
 async fn redis_self_signed_cert_for_other_host_needs_opt_out() {
     let certificates = Certificates::from_script(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other -keyout server.key -out server.crt && cp server.crt ca.crt",

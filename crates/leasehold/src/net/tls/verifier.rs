@@ -40,14 +40,17 @@ impl CertificateVerifier {
         verify: Verify,
     ) -> Result<CertificateVerifier, Error> {
         let mut authorities = RootCertStore::empty();
+        let mut has_usable = false;
+
+        // An exported trust store has hundreds of certificates, and one odd one must not spoil it.
         for certificate in &trusted {
-            let unusable = || Error::config(format!("a certificate in {file} cannot be used"));
-            let parsed = X509::parse(certificate).ok_or_else(unusable)?;
-            if parsed.is_ca() {
-                let added = authorities.add(certificate.clone());
-                added.map_err(|error| unusable().caused_by(error))?;
-            }
+            let Some(parsed) = X509::parse(certificate) else { continue };
+            has_usable |= !parsed.is_ca() || authorities.add(certificate.clone()).is_ok();
         }
+        if !has_usable {
+            return Err(Error::config(format!("a certificate in {file} cannot be used")));
+        }
+
         Ok(CertificateVerifier { trusted, ..CertificateVerifier::new(authorities, verify) })
     }
 
