@@ -229,6 +229,19 @@
       </build>
     </profile>
 
+    <!-- Applications on each supported Spring Boot. A release has none of these modules. -->
+    <profile>
+      <id>spring-tests</id>
+      <activation>
+        <property>
+          <name>!dist</name>
+        </property>
+      </activation>
+      <modules>
+        <module>spring-tests</module>
+      </modules>
+    </profile>
+
     <profile>
       <id>long</id>
       <properties>

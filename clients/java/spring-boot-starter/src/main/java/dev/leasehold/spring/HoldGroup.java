@@ -8,6 +8,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
@@ -16,24 +17,28 @@ import java.util.function.Consumer;
 record HoldGroup(List<String> names, List<Hold> members) implements Hold {
   /** Returns a hold for the names. For each of them, one of the candidates must have the lock. */
   static Hold of(List<String> names, List<Hold> candidates) {
+    Map<String, Hold> byName = byName(candidates);
     List<Hold> members =
-        names.stream()
-            .map(
-                name ->
-                    candidates.stream().filter(it -> covers(it, name)).findFirst().orElseThrow())
-            .distinct()
-            .toList();
+        names.stream().map(name -> Objects.requireNonNull(byName.get(name))).distinct().toList();
+
     boolean isWhole = members.size() == 1 && members.get(0).name().equals(names.get(0));
     return isWhole ? members.get(0) : new HoldGroup(names, members);
   }
 
-  static boolean covers(Hold hold, String name) {
-    return hold.name().equals(name) || hold.tokens().containsKey(name);
-  }
-
   /** Returns the names whose lock none of the holds has. */
   static List<String> missing(List<String> names, List<Hold> holds) {
-    return names.stream().filter(name -> holds.stream().noneMatch(it -> covers(it, name))).toList();
+    Map<String, Hold> byName = byName(holds);
+    return names.stream().filter(name -> !byName.containsKey(name)).toList();
+  }
+
+  /** Returns the first hold of each lock. */
+  static Map<String, Hold> byName(List<Hold> holds) {
+    Map<String, Hold> byName = new HashMap<>();
+    for (Hold hold : holds) {
+      byName.putIfAbsent(hold.name(), hold);
+      hold.tokens().keySet().forEach(name -> byName.putIfAbsent(name, hold));
+    }
+    return byName;
   }
 
   @Override
@@ -50,7 +55,7 @@ record HoldGroup(List<String> names, List<Hold> members) implements Hold {
   public Map<String, Long> tokens() {
     Map<String, Long> tokens = new HashMap<>();
     members.forEach(member -> tokens.putAll(member.tokens()));
-    tokens.keySet().retainAll(names);
+    tokens.keySet().retainAll(Set.copyOf(names));
     return Map.copyOf(tokens);
   }
 

@@ -54,10 +54,13 @@ public final class LeaseholdAutoConfiguration {
   /** A job may outlive the context's shutdown, so its lock must too. */
   @Bean(destroyMethod = "closeWhenIdle")
   @ConditionalOnMissingBean
-  Leasehold leasehold(LeaseholdProperties properties, Environment environment) {
+  Leasehold leasehold(
+      LeaseholdProperties properties,
+      Environment environment,
+      ConfigurableListableBeanFactory beans) {
     Leasehold.Builder builder = Leasehold.builder();
     if (!StringUtils.hasText(properties.url()) && !StringUtils.hasText(properties.agent())) {
-      builder.url(redisOfTheApplication(environment));
+      builder.url(SpringRedis.url(environment, beans));
     }
     ifSet(properties.url(), builder::url);
     ifSet(properties.fallback(), builder::fallback);
@@ -68,19 +71,6 @@ public final class LeaseholdAutoConfiguration {
     Leasehold locks = builder.build();
     probe(locks);
     return locks;
-  }
-
-  private static String redisOfTheApplication(Environment environment) {
-    // With a local file or localhost as the default, each host would get its own locks.
-    SpringRedis.Store store =
-        SpringRedis.store(environment)
-            .orElseThrow(
-                () ->
-                    new IllegalStateException(
-                        "set leasehold.url to the store of the locks, such as redis://localhost, or to memory: in tests; or name a server in spring.data.redis.*"));
-    LogFactory.getLog(LeaseholdAutoConfiguration.class)
-        .info("locks are stored in " + store.description() + ", from spring.data.redis.*");
-    return store.url();
   }
 
   private static void ifSet(@Nullable String value, Consumer<String> setter) {
@@ -104,13 +94,20 @@ public final class LeaseholdAutoConfiguration {
 
   @Bean
   @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
-  static LockedAdvisor leaseholdLockedAdvisor(ConfigurableListableBeanFactory beans) {
-    return new LockedAdvisor(beans);
+  static LockedAdvisor leaseholdLockedAdvisor(
+      ConfigurableListableBeanFactory beans, Environment environment) {
+    return new LockedAdvisor(beans, environment);
   }
 
   @Bean
-  static LockedVerifier leaseholdLockedVerifier(ConfigurableListableBeanFactory beans) {
-    return new LockedVerifier(beans);
+  static LockedVerifier leaseholdLockedVerifier(
+      ConfigurableListableBeanFactory beans, LockedAdvisor advisor) {
+    return new LockedVerifier(beans, advisor);
+  }
+
+  @Bean
+  static AdvisorOrder leaseholdAdvisorOrder(ConfigurableListableBeanFactory beans) {
+    return new AdvisorOrder(beans);
   }
 
   @Bean

@@ -1,11 +1,15 @@
 package dev.leasehold.spring;
 
 import java.lang.reflect.Method;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collection;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.apache.commons.logging.LogFactory;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.context.expression.BeanFactoryResolver;
@@ -18,16 +22,20 @@ import org.springframework.expression.spel.ast.VariableReference;
 import org.springframework.expression.spel.standard.SpelExpression;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
 import org.springframework.expression.spel.support.StandardEvaluationContext;
+import org.springframework.util.ObjectUtils;
 
 /** The template of a lock name, such as {@code order:#{#id}}, bound to one method. */
 final class LockName {
   private static final SpelExpressionParser PARSER = new SpelExpressionParser();
   private static final Set<String> BUILT_IN_VARIABLES = Set.of("this", "root");
 
-  final String template;
+  /** The agent accepts no larger set of locks. */
+  private static final int MAX_NAMES = 10_000;
+
+  private final String template;
   private final List<Expression> parts;
   private final Map<String, Integer> argumentIndexes;
-  private final Set<String> variables = new HashSet<>();
+  private final AtomicBoolean hasWarned = new AtomicBoolean();
   private final StandardEvaluationContext sharedContext = new StandardEvaluationContext();
 
   /** Parses the template. Throws if it is malformed, or names a parameter that the method lacks. */
@@ -49,33 +57,81 @@ final class LockName {
     }
   }
 
-  /** Returns the name of the lock for one call. */
+  /** Returns the name of one lock, even if an expression yields a collection. */
   String evaluate(@Nullable Object bean, @Nullable Object[] arguments) {
-    StandardEvaluationContext context = new StandardEvaluationContext(bean);
-    sharedContext.applyDelegatesTo(context);
-    argumentIndexes.forEach((name, index) -> context.setVariable(name, arguments[index]));
+    StandardEvaluationContext context = context(bean, arguments);
     StringBuilder name = new StringBuilder();
+
     for (Expression part : parts) {
-      name.append(text(part.getValue(context), "#{" + part.getExpressionString() + "}"));
+      Object value = valueOf(part, context);
+      if (value instanceof Collection<?> elements
+          && !elements.isEmpty()
+          && !hasWarned.getAndSet(true)) {
+        LogFactory.getLog(Locked.class)
+            .warn(
+                "@Locked(name = \"%s\") takes one lock for a whole collection, so calls that share an element do not exclude each other: use `names` to lock each element"
+                    .formatted(template));
+      }
+      name.append(text(value, describe(part)));
     }
+
     return name.toString();
   }
 
   /**
-   * Returns whether this is certainly the lock that a caller holds.
-   *
-   * @param origins for each argument, the name of the caller's parameter that is passed, if any
+   * Returns a name for each element of a collection, or for each combination if there are several.
    */
-  boolean isSameAs(LockName ofCaller, List<String> origins) {
-    return template.equals(ofCaller.template)
-        && variables.stream()
-            .allMatch(
-                variable ->
-                    ofCaller.indexOf(variable) == ofCaller.indexOf(origins.get(indexOf(variable))));
+  List<String> evaluateEach(@Nullable Object bean, @Nullable Object[] arguments) {
+    StandardEvaluationContext context = context(bean, arguments);
+    List<String> names = List.of("");
+
+    for (Expression part : parts) {
+      List<String> suffixes = texts(valueOf(part, context), describe(part));
+      checkCount((long) names.size() * suffixes.size());
+
+      List<String> longer = new ArrayList<>();
+      for (String prefix : names) {
+        suffixes.forEach(suffix -> longer.add(prefix + suffix));
+      }
+      names = longer;
+    }
+
+    return names;
   }
 
-  private int indexOf(String variable) {
-    return argumentIndexes.getOrDefault(variable, -1);
+  static void checkCount(long count) {
+    if (count > MAX_NAMES) {
+      throw new IllegalArgumentException(
+          "a @Locked method can take at most %s locks, not %s: call it with smaller batches"
+              .formatted(MAX_NAMES, count));
+    }
+  }
+
+  private StandardEvaluationContext context(@Nullable Object bean, @Nullable Object[] arguments) {
+    StandardEvaluationContext context = new StandardEvaluationContext(bean);
+    sharedContext.applyDelegatesTo(context);
+    argumentIndexes.forEach((name, index) -> context.setVariable(name, arguments[index]));
+    return context;
+  }
+
+  /** Converts an array to a list of texts, except for bytes and characters, which are one value. */
+  private static @Nullable Object valueOf(Expression part, StandardEvaluationContext context) {
+    Object value = part.getValue(context);
+    if (!ObjectUtils.isArray(value) || value instanceof byte[] || value instanceof char[]) {
+      return value;
+    }
+    return texts(Arrays.asList(ObjectUtils.toObjectArray(value)), describe(part));
+  }
+
+  private static List<String> texts(@Nullable Object value, String origin) {
+    if (value instanceof Collection<?> elements) {
+      return elements.stream().map(it -> text(it, "an element of " + origin)).distinct().toList();
+    }
+    return List.of(text(value, origin));
+  }
+
+  private static String describe(Expression part) {
+    return "#{" + part.getExpressionString() + "}";
   }
 
   /**
@@ -112,9 +168,7 @@ final class LockName {
   private void checkVariables(SpelNode node) {
     if (node instanceof VariableReference) {
       String variable = node.toStringAST().substring(1);
-      if (argumentIndexes.containsKey(variable)) {
-        variables.add(variable);
-      } else if (!BUILT_IN_VARIABLES.contains(variable)) {
+      if (!argumentIndexes.containsKey(variable) && !BUILT_IN_VARIABLES.contains(variable)) {
         throw new IllegalArgumentException(
             "#%s is not a parameter of the method: check the spelling, and compile with -parameters or use #p0"
                 .formatted(variable));

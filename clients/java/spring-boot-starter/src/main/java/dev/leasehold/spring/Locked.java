@@ -44,7 +44,9 @@ public @interface Locked {
 
   /**
    * The names of several locks, instead of {@link #name}. The method runs with all of them or not
-   * at all, and cannot deadlock with one that lists them in another order.
+   * at all, and cannot deadlock with one that lists them in another order. An expression that
+   * yields a collection or an array, as in <code>item:#{#ids}</code>, names a lock for each
+   * element.
    *
    * @return templates
    */

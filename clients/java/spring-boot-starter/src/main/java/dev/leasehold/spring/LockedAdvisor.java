@@ -13,7 +13,7 @@ import org.springframework.aop.support.AopUtils;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
 import org.springframework.beans.factory.config.ConfigurableBeanFactory;
 import org.springframework.core.annotation.AnnotationUtils;
-import org.springframework.util.ClassUtils;
+import org.springframework.core.env.Environment;
 import org.springframework.util.function.SingletonSupplier;
 
 /** Intercepts the {@link Locked} methods of all beans. */
@@ -25,11 +25,17 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private final Map<Method, LockedMethod> methods = new ConcurrentHashMap<>();
   private final ConfigurableBeanFactory beans;
   private final Supplier<Leasehold> client;
+  private final Supplier<Findings> findings;
+  private final Supplier<Sequences.Mode> streams;
 
-  LockedAdvisor(ConfigurableBeanFactory beans) {
+  LockedAdvisor(ConfigurableBeanFactory beans, Environment environment) {
     this.beans = beans;
+
     // Advisors are created early, before a bean that is created now could be post-processed.
     this.client = SingletonSupplier.of(() -> beans.getBean(Leasehold.class));
+    this.findings = SingletonSupplier.of(() -> new Findings(environment));
+    this.streams = SingletonSupplier.of(() -> Sequences.Mode.of(environment));
+
     setOrder(ORDER);
     setClassFilter(type -> AnnotationUtils.isCandidateClass(type, Locked.class));
     setAdvice((MethodInterceptor) this::invoke);
@@ -40,30 +46,46 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     return LockedMethod.isAnnotated(implementation(method, targetClass));
   }
 
-  /** Returns the settings of an annotated method, or throws if they cannot take effect. */
-  LockedMethod settings(Method method) {
+  Findings findings() {
+    return findings.get();
+  }
+
+  /** Reports a declared result whose work the lock cannot cover. */
+  void verifyResult(Method method) {
+    for (Class<?> type : ResultKind.uncoveredTypes(method)) {
+      if (!streams.get().leavesUnread(type)) {
+        findings().reportMistake(method, ResultKind.describeDeferred(type));
+      }
+    }
+  }
+
+  /** Creates what the method's calls need, since Spring creates no bean during its shutdown. */
+  void prepare(Method method) {
+    settings(method);
+    var unused = client.get();
+  }
+
+  /** Returns the settings of an annotated method, or throws if they are malformed. */
+  private LockedMethod settings(Method method) {
     LockedMethod known = methods.get(method);
     if (known != null) {
       return known;
     }
+
+    // The start-up check cannot see the product of every factory bean.
+    verifyResult(method);
+
     try {
-      LockedMethod parsed =
-          new LockedMethod(method, beans.getBean(LeaseholdProperties.class), beans);
+      LeaseholdProperties defaults = beans.getBean(LeaseholdProperties.class);
+      LockedMethod parsed = new LockedMethod(method, defaults, streams.get(), beans);
       methods.put(method, parsed);
       return parsed;
     } catch (RuntimeException e) {
-      IllegalStateException refusal = refusal(method, String.valueOf(e.getMessage()));
-      refusal.addSuppressed(e);
-      throw refusal;
+      String message = Findings.describeMistake(method, String.valueOf(e.getMessage()));
+      IllegalStateException rejection = new IllegalStateException(message);
+      rejection.addSuppressed(e);
+      throw rejection;
     }
-  }
-
-  static IllegalStateException refusal(Method method, String reason) {
-    return new IllegalStateException(
-        "@Locked cannot take effect on "
-            + ClassUtils.getQualifiedMethodName(method)
-            + ": "
-            + reason);
   }
 
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
@@ -72,13 +94,8 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
         target == null ? call.getMethod() : implementation(call.getMethod(), target.getClass());
     LockedMethod settings = settings(method);
     return settings.kind.isReactive()
-        ? new ReactiveCall(client(), settings, settings.evaluateNames(call)).intercept(call)
-        : new LockedCall(client(), settings, call).run();
-  }
-
-  /** The first call must precede the shutdown, during which Spring creates no bean. */
-  Leasehold client() {
-    return client.get();
+        ? new ReactiveCall(client.get(), settings, settings.evaluateNames(call)).intercept(call)
+        : new LockedCall(client.get(), settings, call, findings()).run();
   }
 
   private static Method implementation(Method method, Class<?> targetClass) {

@@ -8,6 +8,7 @@ import dev.leasehold.Leasehold;
 import dev.leasehold.LockBusyException;
 import dev.leasehold.LockLostException;
 import dev.leasehold.spring.Turn.Gate;
+import java.lang.reflect.Array;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
@@ -36,8 +37,10 @@ final class LockedCall {
   private final LockedMethod method;
   private final MethodInvocation call;
   private final List<String> names;
+  private final Findings findings;
 
-  LockedCall(Leasehold locks, LockedMethod method, MethodInvocation call) {
+  LockedCall(Leasehold locks, LockedMethod method, MethodInvocation call, Findings findings) {
+    this.findings = findings;
     this.locks = locks;
     this.method = method;
     this.call = call;
@@ -48,7 +51,7 @@ final class LockedCall {
   @Nullable Object run() throws Throwable {
     List<Gate> gates =
         names.stream()
-            .filter(name -> CurrentLock.holds().stream().anyMatch(it -> HoldGroup.covers(it, name)))
+            .filter(HoldGroup.byName(CurrentLock.holds())::containsKey)
             .map(Turn.currentGates()::get)
             .filter(gate -> gate != null && !gate.isHeldByCurrentThread())
             .toList();
@@ -72,7 +75,7 @@ final class LockedCall {
   private @Nullable Object runInTurn() throws Throwable {
     List<Hold> outer = CurrentLock.holds();
     List<String> missing = HoldGroup.missing(names, outer);
-    List<String> reentered = names.stream().filter(name -> !missing.contains(name)).toList();
+    List<String> reentered = names.stream().filter(HoldGroup.byName(outer)::containsKey).toList();
     if (!reentered.isEmpty()) {
       // Acquiring anew after a loss would hide the gap from this method.
       HoldGroup.of(reentered, outer).check();
@@ -117,28 +120,34 @@ final class LockedCall {
    */
   private Object cover(Object result) throws InterruptedException {
     Class<?> declared = call.getMethod().getReturnType();
-    Optional<Object> copy = Sequences.read(result, declared);
+    if (method.streams.leavesUnread(result.getClass())) {
+      return result;
+    }
+
     Optional<Class<?>> task =
         declared == Object.class ? ResultKind.taskTypeOf(result) : Optional.empty();
-    if (task.isPresent()) {
-      throw refusal(task.get());
-    }
+    task.ifPresent(this::reportDeferred);
+
+    Optional<Object> copy = Sequences.read(result, declared);
     if (copy.isPresent() || !ResultKind.isDeferred(result.getClass())) {
       return copy.orElse(result);
     }
+
     ResultKind kind = ResultKind.ofValue(result);
     if (kind.isReactive() && declared == Object.class) {
       return new ReactiveCall(locks, method, names).wrap(kind, result);
     }
-    if (result instanceof Future<?> future && await(() -> completes(future, FUTURE_TIMEOUT))) {
-      return result;
+
+    boolean hasCompleted =
+        result instanceof Future<?> future && await(() -> completes(future, FUTURE_TIMEOUT));
+    if (!hasCompleted) {
+      reportDeferred(result.getClass());
     }
-    throw refusal(result.getClass());
+    return result;
   }
 
-  private IllegalStateException refusal(Class<?> deferred) {
-    String reason = String.valueOf(ResultKind.deferred(deferred).getMessage());
-    return LockedAdvisor.refusal(call.getMethod(), reason);
+  private void reportDeferred(Class<?> type) {
+    findings.reportMistake(call.getMethod(), ResultKind.describeDeferred(type));
   }
 
   private static boolean completes(Future<?> future, Duration timeout) throws InterruptedException {
@@ -263,7 +272,13 @@ final class LockedCall {
       throw new LockBusyException(busy);
     }
     LOG.debug("skipping " + call.getMethod().getName() + ": " + busy);
-    return null;
+    return defaultValue(call.getMethod().getReturnType());
+  }
+
+  /** A proxy cannot return null for a primitive, so a skipped job returns zero or false. */
+  private static @Nullable Object defaultValue(Class<?> type) {
+    boolean needsValue = type.isPrimitive() && type != void.class;
+    return needsValue ? Array.get(Array.newInstance(type, 1), 0) : null;
   }
 
   private String describe() {

@@ -2,15 +2,14 @@ package dev.leasehold.spring;
 
 import dev.leasehold.LockOptions;
 import java.lang.reflect.Method;
-import java.lang.reflect.Modifier;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInvocation;
-import org.springframework.beans.factory.DisposableBean;
-import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.config.ConfigurableBeanFactory;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.convert.DurationStyle;
@@ -26,15 +25,24 @@ final class LockedMethod {
   private static final Duration SHORTEST_TTL = Duration.ofMillis(400);
   private static final Duration ONE_DAY = Duration.ofHours(24);
 
-  final List<LockName> names;
+  private final List<LockName> names;
+
+  /** True for the attribute {@code names}, in which a collection stands for its elements. */
+  private final boolean locksEachElement;
+
   final LockOptions options;
   final Duration timeout;
   final Duration ttl;
   final boolean skipsIfBusy;
   final ResultKind kind;
+  final Sequences.Mode streams;
 
   /** Throws an {@link IllegalArgumentException} if the annotation cannot take effect. */
-  LockedMethod(Method method, LeaseholdProperties defaults, ConfigurableBeanFactory beans) {
+  LockedMethod(
+      Method method,
+      LeaseholdProperties defaults,
+      Sequences.Mode streams,
+      ConfigurableBeanFactory beans) {
     MergedAnnotations annotations = annotations(method);
     MergedAnnotation<Locked> merged = annotations.get(Locked.class);
     Locked locked = merged.synthesize();
@@ -43,8 +51,10 @@ final class LockedMethod {
         annotations.isPresent(Scheduled.class) || annotations.isPresent(Schedules.class);
     skipsIfBusy = isScheduled || locked.skipIfBusy();
 
-    checkInterceptable(method, annotations);
+    this.streams = streams;
     kind = ResultKind.of(method);
+    kind.requireLibraries(method);
+
     refuseIf(
         locked.skipIfBusy() && !kind.mayBeEmpty(method),
         "skipIfBusy needs a void method, a Mono or a Flux");
@@ -61,6 +71,8 @@ final class LockedMethod {
     // An interface's annotation refers to the interface's parameter names.
     Method source = merged.getSource() instanceof Method declared ? declared : method;
     names = templates(locked, text).stream().map(it -> new LockName(it, source, beans)).toList();
+    locksEachElement = locked.names().length > 0;
+
     timeout =
         text.duration("timeout", locked.timeout())
             .orElse(isScheduled ? Duration.ZERO : defaults.timeout());
@@ -70,10 +82,21 @@ final class LockedMethod {
 
   /** Returns the distinct names of the locks for one call. */
   List<String> evaluateNames(MethodInvocation call) {
-    return names.stream()
-        .map(name -> name.evaluate(call.getThis(), call.getArguments()))
-        .distinct()
-        .toList();
+    Object bean = call.getThis();
+    if (!locksEachElement) {
+      return List.of(names.get(0).evaluate(bean, call.getArguments()));
+    }
+
+    Set<String> all = new LinkedHashSet<>();
+    for (LockName name : names) {
+      all.addAll(name.evaluateEach(bean, call.getArguments()));
+      LockName.checkCount(all.size());
+    }
+
+    // Even for empty collections, the method can rely on a hold. Its name is like "item:[]".
+    return all.isEmpty()
+        ? List.of(names.get(0).evaluate(bean, call.getArguments()))
+        : List.copyOf(all);
   }
 
   private static List<String> templates(Locked locked, Attributes text) {
@@ -91,7 +114,7 @@ final class LockedMethod {
     return annotations(method).isPresent(Locked.class);
   }
 
-  private static MergedAnnotations annotations(Method method) {
+  static MergedAnnotations annotations(Method method) {
     return MergedAnnotations.from(method, SearchStrategy.TYPE_HIERARCHY);
   }
 
@@ -110,25 +133,6 @@ final class LockedMethod {
       options = options.ttl(ttl);
     }
     return locked.interruptOnLoss() ? options.interruptOnLoss() : options;
-  }
-
-  private static void checkInterceptable(Method method, MergedAnnotations annotations) {
-    int obstacles = method.getModifiers() & (Modifier.PRIVATE | Modifier.STATIC | Modifier.FINAL);
-    refuseIf(
-        obstacles != 0, "a proxy cannot intercept a " + Modifier.toString(obstacles) + " method");
-    refuseIf(
-        annotations.isPresent("jakarta.annotation.PostConstruct")
-            || annotations.isPresent("jakarta.annotation.PreDestroy")
-            || implementsCallback(method, InitializingBean.class)
-            || implementsCallback(method, DisposableBean.class),
-        "Spring calls lifecycle methods without the proxy: use an ApplicationRunner or an @EventListener");
-  }
-
-  private static boolean implementsCallback(Method method, Class<?> callback) {
-    return callback.isAssignableFrom(method.getDeclaringClass())
-        && method.getParameterCount() == 0
-        && Arrays.stream(callback.getMethods())
-            .anyMatch(declared -> declared.getName().equals(method.getName()));
   }
 
   private static void refuseIf(boolean isWrong, String reason) {

@@ -1,104 +1,159 @@
 package dev.leasehold.spring;
 
-import dev.leasehold.spring.SelfCalls.SelfCall;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.util.Arrays;
-import java.util.HashMap;
-import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import org.apache.commons.logging.LogFactory;
-import org.jspecify.annotations.Nullable;
-import org.springframework.aop.Advisor;
+import java.util.concurrent.ConcurrentHashMap;
 import org.springframework.aop.framework.Advised;
 import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.aop.framework.autoproxy.AbstractAdvisorAutoProxyCreator;
 import org.springframework.beans.factory.FactoryBean;
 import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.support.AbstractBeanDefinition;
+import org.springframework.beans.factory.support.AbstractBeanFactory;
+import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.core.MethodIntrospector;
 import org.springframework.core.annotation.AnnotationUtils;
-import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils.MethodFilter;
 
-/** Makes the application fail at start-up if a {@link Locked} method would run without its lock. */
-final class LockedVerifier implements BeanPostProcessor, SmartInitializingSingleton {
-  private static final boolean HAS_REACTOR =
-      ClassUtils.isPresent("reactor.core.publisher.Flux", LockedVerifier.class.getClassLoader());
-
+/** Reports at start-up if a {@link Locked} method would run without its lock. */
+final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializingSingleton {
   private final ConfigurableListableBeanFactory beans;
+  private final LockedAdvisor advisor;
 
-  LockedVerifier(ConfigurableListableBeanFactory beans) {
+  /** The annotated methods of each class that has passed. */
+  private final Map<Class<?>, Set<Method>> verified = new ConcurrentHashMap<>();
+
+  LockedVerifier(ConfigurableListableBeanFactory beans, LockedAdvisor advisor) {
     this.beans = beans;
+    this.advisor = advisor;
   }
 
+  /** A post-processor that is itself a bean would miss the beans that other ones depend on. */
   @Override
-  public Object postProcessAfterInitialization(Object bean, String beanName) {
-    if (bean instanceof Advised proxy && !proxy.isFrozen()) {
-      moveOutsideOfTransaction(proxy);
-      if (HAS_REACTOR) {
-        ReactiveTransactions.addTo(proxy);
-      }
-    }
-    return bean;
+  public void postProcessBeanFactory(ConfigurableListableBeanFactory factory) {
+    factory.addBeanPostProcessor(
+        new BeanPostProcessor() {
+          @Override
+          public Object postProcessBeforeInitialization(Object bean, String beanName) {
+            verifyBeforeInitialization(bean, beanName);
+            return bean;
+          }
+        });
   }
 
-  /** Needed where the application has given transactions a higher precedence than the default. */
-  private static void moveOutsideOfTransaction(Advised proxy) {
-    int transaction = -1;
-    Advisor[] advisors = proxy.getAdvisors();
-    for (int i = 0; i < advisors.length; i++) {
-      if (transaction < 0 && advisors[i].getAdvice() instanceof TransactionInterceptor) {
-        transaction = i;
-      } else if (transaction >= 0 && advisors[i] instanceof LockedAdvisor) {
-        proxy.removeAdvisor(i);
-        proxy.addAdvisor(transaction, advisors[i]);
+  private void verifyBeforeInitialization(Object bean, String name) {
+    for (Method method : verifyDeclarations(name, AopProxyUtils.ultimateTargetClass(bean))) {
+      if (!createsProxies() && !isMock(bean)) {
+        reportMissingProxy(method, name);
       }
     }
   }
 
+  private boolean createsProxies() {
+    return !(beans instanceof AbstractBeanFactory factory)
+        || factory.getBeanPostProcessors().stream()
+            .anyMatch(AbstractAdvisorAutoProxyCreator.class::isInstance);
+  }
+
+  /** Covers the beans that Spring has not initialized: lazy, scoped and registered ones. */
   @Override
   public void afterSingletonsInstantiated() {
     for (String name : beans.getBeanNamesForType(Object.class, true, false)) {
-      Object bean = beans.getSingleton(name);
-      if (bean != null && !(bean instanceof FactoryBean)) {
-        verifyInstance(name, bean);
+      Object singleton = beans.getSingleton(name);
+      Object bean = singleton instanceof FactoryBean ? null : singleton;
+      Class<?> type =
+          bean == null ? beans.getType(name, false) : AopProxyUtils.ultimateTargetClass(bean);
+      if (type == null) {
         continue;
       }
-      // Lazy and scoped beans do not exist yet.
-      Class<?> type = beans.getType(name, false);
-      if (type != null) {
-        verifyClass(type);
+
+      for (Method method : verifyDeclarations(name, type)) {
+        if (bean != null && !isIntercepted(bean) && !isMock(bean)) {
+          reportMissingProxy(method, name);
+        }
+        advisor.prepare(method);
       }
     }
   }
 
-  private void verifyInstance(String name, Object bean) {
-    for (Method method : verifyClass(AopProxyUtils.ultimateTargetClass(bean))) {
-      if (!isIntercepted(bean) && !isMock(bean)) {
-        throw LockedAdvisor.refusal(
+  private void reportMissingProxy(Method method, String beanName) {
+    advisor
+        .findings()
+        .reportMistake(
             method,
             "the bean \"%s\" has no proxy, since it was registered as an instance or a post-processor depends on it"
-                .formatted(name));
-      }
-    }
+                .formatted(beanName));
   }
 
-  private Set<Method> verifyClass(Class<?> beanClass) {
+  /** Returns the annotated methods of the bean. */
+  private Set<Method> verifyDeclarations(String beanName, Class<?> beanClass) {
     Class<?> type = ClassUtils.getUserClass(beanClass);
-    Set<Method> locked = lockedMethods(type);
-    if (!locked.isEmpty()) {
-      LockedAdvisor advisor = beans.getBean(LockedAdvisor.class);
-      Map<String, Method> bySignature = new HashMap<>();
-      for (Method method : locked) {
-        advisor.settings(method);
-        SelfCalls.signatures(type, method).forEach(it -> bySignature.put(it, method));
+    Set<Method> methods = verified.computeIfAbsent(type, this::verifyClass);
+
+    for (Method method : methods) {
+      if (isLifecycleCallback(method, beanName, type)) {
+        advisor
+            .findings()
+            .reportMistake(
+                method,
+                "Spring calls lifecycle methods without the proxy: use an ApplicationRunner or an @EventListener");
       }
-      SelfCalls.of(type).forEach(call -> verifySelfCall(call, bySignature, advisor));
-      advisor.client();
     }
-    return locked;
+
+    return methods;
+  }
+
+  private boolean isLifecycleCallback(Method method, String beanName, Class<?> type) {
+    if (beans.containsBeanDefinition(beanName)
+        && beans.getMergedBeanDefinition(beanName) instanceof AbstractBeanDefinition definition) {
+      // The definition of a factory bean, such as a scoped proxy, says nothing about its product.
+      return !beans.isFactoryBean(beanName)
+          && new LifecycleCallbacks(type, definition).contains(method);
+    }
+
+    // Like a prototype, an object without a definition is initialized but never destroyed.
+    RootBeanDefinition prototype = new RootBeanDefinition(type);
+    prototype.setScope(RootBeanDefinition.SCOPE_PROTOTYPE);
+    return new LifecycleCallbacks(type, prototype).contains(method);
+  }
+
+  private Set<Method> verifyClass(Class<?> type) {
+    Set<Method> methods = lockedMethods(type);
+
+    for (Method method : methods) {
+      int obstacles = method.getModifiers() & (Modifier.PRIVATE | Modifier.STATIC | Modifier.FINAL);
+      if (obstacles != 0) {
+        advisor
+            .findings()
+            .reportMistake(
+                method, "a proxy cannot intercept a " + Modifier.toString(obstacles) + " method");
+      }
+
+      advisor.verifyResult(method);
+      SelfCalls.of(type, method).forEach(caller -> reportSelfCall(method, caller));
+    }
+
+    return methods;
+  }
+
+  private void reportSelfCall(Method callee, SelfCalls.Caller caller) {
+    String problem = caller.name() + "() calls it on `this`, which bypasses the proxy";
+    String remedy = "call it through an injected reference to the bean";
+
+    if (caller.lacksLock()) {
+      advisor.findings().reportMistake(callee, problem + ": " + remedy);
+    } else {
+      advisor
+          .findings()
+          .reportSuspicion(callee, problem + ": unless the caller holds the same lock, " + remedy);
+    }
   }
 
   private static Set<Method> lockedMethods(Class<?> type) {
@@ -109,44 +164,6 @@ final class LockedVerifier implements BeanPostProcessor, SmartInitializingSingle
     } catch (IllegalStateException | LinkageError unresolvable) {
       // The class of a lazy bean may refer to a library that the application does not have.
       return Set.of();
-    }
-  }
-
-  private static void verifySelfCall(
-      SelfCall call, Map<String, Method> locked, LockedAdvisor advisor) {
-    Method callee = locked.get(call.callee());
-    Method caller = locked.get(call.caller());
-    if (callee == null) {
-      return;
-    }
-    if (!(call.isSuper() && callee.equals(caller))) {
-      verifyNames(call, callee, caller, advisor);
-    }
-    String problem =
-        call.callerName()
-            + "() calls it on `this`, which bypasses the proxy, from a lambda or local class that"
-            + " may run after the lock is released: move it to another bean";
-    if (call.timing() == Timing.LATER) {
-      throw LockedAdvisor.refusal(callee, problem);
-    } else if (call.timing() == Timing.UNKNOWN) {
-      LogFactory.getLog(Locked.class)
-          .warn(
-              "@Locked may not take effect on %s: %s"
-                  .formatted(ClassUtils.getQualifiedMethodName(callee), problem));
-    }
-  }
-
-  private static void verifyNames(
-      SelfCall call, Method callee, @Nullable Method caller, LockedAdvisor advisor) {
-    List<LockName> held = caller == null ? List.of() : advisor.settings(caller).names;
-    for (LockName name : advisor.settings(callee).names) {
-      if (held.stream().noneMatch(it -> name.isSameAs(it, call.arguments()))) {
-        throw LockedAdvisor.refusal(
-            callee,
-            ("%s() calls it on `this`, which bypasses the proxy, and may not hold \"%s\" for these"
-                    + " arguments: move it to another bean, or use Leasehold.getLock")
-                .formatted(call.callerName(), name.template));
-      }
     }
   }
 

@@ -2,7 +2,9 @@ package dev.leasehold.spring;
 
 import java.lang.reflect.Method;
 import java.lang.reflect.RecordComponent;
+import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
@@ -55,29 +57,40 @@ enum ResultKind {
   private static final int MAX_NESTING = 4;
   private static final Map<Class<?>, Boolean> IS_DEFERRED = new ConcurrentReferenceHashMap<>();
 
-  /** Throws an {@link IllegalArgumentException} if a lock cannot cover the method's work. */
   static ResultKind of(Method method) {
     if (KotlinDetector.isSuspendingFunction(method)) {
-      require("kotlinx.coroutines.reactor.MonoKt", "kotlinx-coroutines-reactor", method);
-      require("kotlin.reflect.full.KClasses", "kotlin-reflect", method);
-      rejectDeferred(suspendedResult(method));
       return SUSPEND;
     }
-    ResolvableType result = ResolvableType.forMethodReturnType(method);
+
     Class<?> type = method.getReturnType();
-    ResultKind kind =
-        switch (type.getName()) {
-          case MONO_CLASS -> MONO;
-          case FLUX_CLASS, PUBLISHER_CLASS -> FLUX;
-          default ->
-              type == CompletableFuture.class || type == CompletionStage.class ? FUTURE : VALUE;
-        };
-    if (kind.isReactive()) {
+    return switch (type.getName()) {
+      case MONO_CLASS -> MONO;
+      case FLUX_CLASS, PUBLISHER_CLASS -> FLUX;
+      default -> type == CompletableFuture.class || type == CompletionStage.class ? FUTURE : VALUE;
+    };
+  }
+
+  /** Returns the types in the method's result whose work goes on after the lock is released. */
+  static List<Class<?>> uncoveredTypes(Method method) {
+    ResultKind kind = of(method);
+    ResolvableType result = ResolvableType.forMethodReturnType(method);
+    if (kind == SUSPEND) {
+      result = suspendedResult(method);
+    } else if (kind != VALUE || Sequences.isSequence(method.getReturnType())) {
+      result = result.getGeneric(0);
+    }
+
+    return deferredTypes(result, LAZY, MAX_NESTING);
+  }
+
+  /** Throws an {@link IllegalArgumentException} if a library for this kind is missing. */
+  void requireLibraries(Method method) {
+    if (this == SUSPEND) {
+      require("kotlinx.coroutines.reactor.MonoKt", "kotlinx-coroutines-reactor", method);
+      require("kotlin.reflect.full.KClasses", "kotlin-reflect", method);
+    } else if (isReactive()) {
       require(FLUX_CLASS, "reactor-core", method);
     }
-    boolean isCovered = kind != VALUE || Sequences.isSequence(type);
-    rejectDeferred(isCovered ? result.getGeneric(0) : result);
-    return kind;
   }
 
   /** Returns the kind of a value whose method declares a wider type. */
@@ -133,27 +146,31 @@ enum ResultKind {
     }
   }
 
-  private static void rejectDeferred(ResolvableType result) {
-    rejectDeferred(result, LAZY, MAX_NESTING);
-  }
-
   /** Also looks into records and containers, such as {@code ResponseEntity<Flux<T>>}. */
-  private static void rejectDeferred(ResolvableType result, Set<Class<?>> lazy, int depth) {
+  private static List<Class<?>> deferredTypes(
+      ResolvableType result, Set<Class<?>> lazy, int depth) {
     Class<?> type = result.toClass();
     if (isDeferred(type) || lazy.contains(type)) {
-      throw deferred(type);
+      return List.of(type);
     }
     if (depth == 0 || type == Class.class || result.equals(ResolvableType.NONE)) {
-      return;
+      return List.of();
     }
-    rejectDeferred(result.getComponentType(), lazy, depth - 1);
-    Arrays.stream(result.getGenerics()).forEach(inner -> rejectDeferred(inner, lazy, depth - 1));
+
+    List<Class<?>> found =
+        new ArrayList<>(deferredTypes(result.getComponentType(), lazy, depth - 1));
+    for (ResolvableType inner : result.getGenerics()) {
+      found.addAll(deferredTypes(inner, lazy, depth - 1));
+    }
+
     if (type.isRecord()) {
       for (RecordComponent part : type.getRecordComponents()) {
         // A function in a record is more often a callback than the method's work.
-        rejectDeferred(ResolvableType.forType(part.getGenericType()), Set.of(), depth - 1);
+        found.addAll(
+            deferredTypes(ResolvableType.forType(part.getGenericType()), Set.of(), depth - 1));
       }
     }
+    return List.copyOf(found);
   }
 
   static boolean isDeferred(Class<?> type) {
@@ -172,11 +189,10 @@ enum ResultKind {
             || Arrays.stream(type.getInterfaces()).anyMatch(ResultKind::hasDeferredSupertype));
   }
 
-  static IllegalArgumentException deferred(Class<?> type) {
-    return new IllegalArgumentException(
-        ("the work of its %s goes on after it returns: finish the work in the method; or return a"
-                + " CompletableFuture, a Mono or a Flux of plain values; or replace @Locked with"
-                + " Leasehold.withLock or withLockAsync around the work")
-            .formatted(type.getSimpleName()));
+  static String describeDeferred(Class<?> type) {
+    return ("the work of its %s goes on after it returns: finish the work in the method; or return a"
+            + " CompletableFuture, a Mono or a Flux of plain values; or replace @Locked with"
+            + " Leasehold.withLock or withLockAsync around the work")
+        .formatted(type.getSimpleName());
   }
 }

@@ -7,14 +7,40 @@ import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.BaseStream;
+import java.util.stream.Collectors;
 import java.util.stream.DoubleStream;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import java.util.stream.Stream;
+import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.core.env.Environment;
 
 /** Reads lazy sequences into memory, so that their elements are computed under the lock. */
 final class Sequences {
+  /** The values of {@code leasehold.streams}. */
+  enum Mode {
+    EAGER,
+    LAZY;
+
+    static Mode of(Environment environment) {
+      return Binder.get(environment).bind("leasehold.streams", Mode.class).orElseGet(() -> EAGER);
+    }
+
+    /**
+     * Returns true if the application has chosen to read results of this type after the release.
+     */
+    boolean leavesUnread(Class<?> type) {
+      return this == LAZY
+          && Stream.of(BaseStream.class, Iterator.class, Iterable.class)
+              .anyMatch(it -> it.isAssignableFrom(type));
+    }
+  }
+
+  /** One element per KiB of heap, so that an endless sequence ends before the memory does. */
+  private static final long MAX_ELEMENTS = Runtime.getRuntime().maxMemory() / 1024;
+
   private static final Set<Class<?>> TYPES =
       Set.of(Stream.class, IntStream.class, LongStream.class, DoubleStream.class, Iterator.class);
 
@@ -27,15 +53,10 @@ final class Sequences {
   /** Returns a copy that has the declared type, or nothing if the result is no such sequence. */
   static Optional<Object> read(Object result, Class<?> declared) {
     if (declared == Iterator.class) {
-      List<Object> elements = new ArrayList<>();
-      ((Iterator<?>) result).forEachRemaining(elements::add);
-      // Removing from the copy would silently leave the original unchanged.
-      return Optional.of(Collections.unmodifiableList(elements).iterator());
+      return Optional.of(toList((Iterator<?>) result).iterator());
     }
     if (result instanceof Iterable<?> iterable && isLazy(iterable, declared)) {
-      List<Object> elements = new ArrayList<>();
-      iterable.forEach(elements::add);
-      return Optional.of(Collections.unmodifiableList(elements));
+      return Optional.of(toList(iterable.iterator()));
     }
     if (result instanceof BaseStream<?, ?> stream
         && (isSequence(declared) || declared.isAssignableFrom(BaseStream.class))) {
@@ -55,18 +76,48 @@ final class Sequences {
         && (declared == Iterable.class || (declared == Object.class && isOnlyIterable));
   }
 
+  private static List<Object> toList(Iterator<?> iterator) {
+    List<Object> elements = new ArrayList<>();
+    while (iterator.hasNext()) {
+      elements.add(iterator.next());
+      checkCount(elements.size());
+    }
+
+    // Removing from the copy would silently leave the original unchanged.
+    return Collections.unmodifiableList(elements);
+  }
+
   private static Optional<Object> read(BaseStream<?, ?> stream) {
     if (stream instanceof Stream<?> objects) {
-      return Optional.of(objects.toList().stream());
+      return Optional.of(copy(objects));
     }
     if (stream instanceof IntStream ints) {
-      return Optional.of(IntStream.of(ints.toArray()));
+      return Optional.of(copy(ints.boxed()).mapToInt(Integer::intValue));
     }
     if (stream instanceof LongStream longs) {
-      return Optional.of(LongStream.of(longs.toArray()));
+      return Optional.of(copy(longs.boxed()).mapToLong(Long::longValue));
     }
-    return stream instanceof DoubleStream doubles
-        ? Optional.of(DoubleStream.of(doubles.toArray()))
-        : Optional.empty();
+    if (stream instanceof DoubleStream doubles) {
+      return Optional.of(copy(doubles.boxed()).mapToDouble(Double::doubleValue));
+    }
+    return Optional.empty();
+  }
+
+  /** Counts the elements itself, since {@code limit} buffers those of a parallel stream. */
+  private static <T> Stream<T> copy(Stream<T> stream) {
+    AtomicLong count = new AtomicLong();
+    Stream<T> counted = stream.peek(element -> checkCount(count.incrementAndGet()));
+
+    // `toList` would allocate the memory for a huge range at once.
+    List<T> elements = counted.collect(Collectors.toCollection(ArrayList::new));
+    return elements.stream();
+  }
+
+  private static void checkCount(long count) {
+    if (count > MAX_ELEMENTS) {
+      throw new IllegalStateException(
+          "a @Locked method returned a stream or iterator with more than %s elements, one per KiB of heap, which cannot be read under the lock: consume it in the method, or set leasehold.streams=lazy to return it unread"
+              .formatted(MAX_ELEMENTS));
+    }
   }
 }

@@ -7,17 +7,26 @@ import java.io.FileNotFoundException;
 import java.net.URI;
 import java.net.URISyntaxException;
 import java.net.URLEncoder;
+import java.security.KeyStore;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.StringJoiner;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.jspecify.annotations.Nullable;
+import org.springframework.beans.BeansException;
+import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.core.env.Environment;
 import org.springframework.util.ResourceUtils;
 
-/** Translates {@code spring.data.redis.*} into a URL, with Spring Boot's order of precedence. */
+/**
+ * Translates the Redis settings of the application into a URL, with Spring Boot's order of
+ * precedence.
+ */
 final class SpringRedis {
   /** A store, and its URL without credentials for the log. */
   record Store(String url, String description) {
@@ -29,18 +38,72 @@ final class SpringRedis {
 
   private record Server(String address, String database, String user, String password) {}
 
-  private static final String PREFIX = "spring.data.redis.";
+  static final String PREFIX = "spring.data.redis.";
+
+  private static final Log LOG = LogFactory.getLog(LeaseholdAutoConfiguration.class);
 
   private final Binder binder;
   private final StringJoiner options = new StringJoiner("&", "?", "").setEmptyValue("");
+  private boolean hasAuthority;
 
-  private SpringRedis(Environment environment) {
-    binder = Binder.get(environment);
+  /** The certificates that a connection-details bean trusts instead of the JVM's. */
+  private final @Nullable KeyStore trustStore;
+
+  private SpringRedis(Binder binder, @Nullable KeyStore trustStore) {
+    this.binder = binder;
+    this.trustStore = trustStore;
   }
 
-  /** Returns nothing if the application names no server, and so relies on the default. */
+  /** Chooses between the properties and a connection-details bean, and logs the choice. */
+  static String url(Environment environment, ListableBeanFactory beans) {
+    Optional<Store> ofProperties = store(environment);
+    if (ofProperties.isPresent()) {
+      // Earlier versions lock in this server, and must be excluded during an upgrade.
+      warnIfBeanDiffers(ofProperties.get(), environment, beans);
+      LOG.info("locks are stored in " + ofProperties.get() + ", from spring.data.redis.*");
+      return ofProperties.get().url();
+    }
+
+    // With a local file or localhost as the default, each host would get its own locks.
+    Store ofBean =
+        storeOfBean(environment, beans)
+            .orElseThrow(
+                () ->
+                    new IllegalStateException(
+                        "set leasehold.url to the store of the locks, such as redis://localhost, or to memory: in tests; or name a server in spring.data.redis.*"));
+    LOG.info("locks are stored in " + ofBean + ", from the connection-details bean");
+    return ofBean.url();
+  }
+
+  private static void warnIfBeanDiffers(
+      Store ofProperties, Environment environment, ListableBeanFactory beans) {
+    String ofBean;
+    try {
+      Store store = storeOfBean(environment, beans).orElse(ofProperties);
+      if (store.url().equals(ofProperties.url())) {
+        return;
+      }
+      boolean isSameServer = store.description().equals(ofProperties.description());
+      ofBean = isSameServer ? "other credentials or certificates" : store.description();
+    } catch (IllegalStateException | BeansException unusable) {
+      ofBean = "settings that the starter cannot use";
+    }
+
+    LOG.warn(
+        "locks are stored in %s, from spring.data.redis.*, but the application's connection-details bean has %s: set leasehold.url, or remove the properties to follow the bean"
+            .formatted(ofProperties, ofBean));
+  }
+
+  private static Optional<Store> storeOfBean(Environment environment, ListableBeanFactory beans) {
+    return RedisDetails.find(beans)
+        .flatMap(
+            details ->
+                new SpringRedis(details.asProperties(environment), details.trustStore()).store());
+  }
+
+  /** Returns nothing if the properties name no server, and so rely on the default. */
   static Optional<Store> store(Environment environment) {
-    return new SpringRedis(environment).store();
+    return new SpringRedis(Binder.get(environment), null).store();
   }
 
   private Optional<Store> store() {
@@ -67,6 +130,11 @@ final class SpringRedis {
     } else {
       return Optional.empty();
     }
+
+    if (scheme.startsWith("rediss") && !hasAuthority) {
+      TrustedCertificates.export(trustStore).ifPresent(file -> option("ca", file.toString()));
+    }
+
     // Like Lettuce, this logs in only with a password.
     String login =
         server.password.isEmpty() ? "" : encode(server.user) + ":" + encode(server.password) + "@";
@@ -75,13 +143,16 @@ final class SpringRedis {
 
   private Server fromProperties() {
     String host = text(PREFIX + "host");
-    boolean isIpv6 = host.contains(":") && !host.startsWith("[");
     int port = binder.bind(PREFIX + "port", Integer.class).orElseGet(() -> 6379);
     return new Server(
-        host.isEmpty() ? "" : (isIpv6 ? "[" + host + "]" : host) + ":" + port,
+        host.isEmpty() ? "" : bracketIpv6(host) + ":" + port,
         String.valueOf(binder.bind(PREFIX + "database", Integer.class).orElseGet(() -> 0)),
         text(PREFIX + "username"),
         secret(PREFIX + "password"));
+  }
+
+  static String bracketIpv6(String host) {
+    return host.contains(":") && !host.startsWith("[") ? "[" + host + "]" : host;
   }
 
   /** A URL replaces the host, the port, the database and the credentials. */
@@ -125,6 +196,7 @@ final class SpringRedis {
       if (!secret(pem + ".keystore.private-key-password").isEmpty()) {
         throw unusable("ssl.bundle must not have an encrypted private key");
       }
+      hasAuthority = !authority.isEmpty();
       option("ca", file(authority));
       option("cert", file(certificate));
       option("key", file(text(pem + ".keystore.private-key")));

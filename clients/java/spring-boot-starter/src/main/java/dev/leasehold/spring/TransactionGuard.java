@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.Hold;
+import java.util.ArrayList;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -15,7 +16,11 @@ final class TransactionGuard implements BeanPostProcessor, TransactionExecutionL
   @Override
   public Object postProcessBeforeInitialization(Object bean, String beanName) {
     if (bean instanceof AbstractPlatformTransactionManager manager) {
-      manager.addListener(this);
+      // The application's collection may be immutable, or shared with another manager.
+      List<TransactionExecutionListener> listeners =
+          new ArrayList<>(manager.getTransactionExecutionListeners());
+      listeners.add(this);
+      manager.setTransactionExecutionListeners(listeners);
     }
     return bean;
   }

@@ -164,7 +164,7 @@ class LockedTest {
   void aValueThatWouldExcludeNothingCannotNameALock() {
     assertThatThrownBy(() -> service.run(null, () -> 1)).hasMessageContaining("#{#name} is null");
     assertThatThrownBy(() -> service.run(new Object(), () -> 1)).hasMessageContaining("toString");
-    assertThatThrownBy(() -> service.run(new long[] {1}, () -> 1)).hasMessageContaining("long[]");
+    assertThatThrownBy(() -> service.run(new byte[] {1}, () -> 1)).hasMessageContaining("byte[]");
   }
 
   @Test

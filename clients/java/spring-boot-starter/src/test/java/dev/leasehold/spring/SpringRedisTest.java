@@ -46,7 +46,8 @@ class SpringRedisTest {
   void thePropertiesBecomeAUrl(String properties, String url) {
     SpringRedis.Store store = store(properties).orElseThrow();
 
-    assertThat(store.url()).isEqualTo(url);
+    // Whether the JVM trusts more certificates than the system depends on the machine.
+    assertThat(store.url().replaceFirst("\\?ca=.*leasehold-trust-\\d+\\.pem", "")).isEqualTo(url);
     assertThat(store.description()).doesNotContain("secret");
   }
 

@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.params.provider.Arguments.arguments;
 
@@ -19,10 +20,13 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
+import org.junit.jupiter.params.provider.NullSource;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
+import org.springframework.boot.SpringApplication;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Lazy;
@@ -165,24 +169,6 @@ class StartUpTest {
     void run() {}
   }
 
-  static class SelfCall extends Valid {
-    void caller() {
-      run();
-    }
-  }
-
-  static class SelfCallInLambda extends Valid {
-    void caller() {
-      List.of(1).forEach(it -> run());
-    }
-  }
-
-  static class SelfReference extends Valid {
-    Runnable caller() {
-      return this::run;
-    }
-  }
-
   static class Registered {
     @Bean
     static BeanFactoryPostProcessor register() {
@@ -214,9 +200,6 @@ class StartUpTest {
         arguments(JobWithoutMinHold.class, "needs a minHold"),
         arguments(Init.class, "lifecycle methods"),
         arguments(InitCallback.class, "lifecycle methods"),
-        arguments(SelfCall.class, "caller() calls it on `this`"),
-        arguments(SelfCallInLambda.class, "calls it on `this`"),
-        arguments(SelfReference.class, "caller() calls it on `this`"),
         arguments(Registered.class, "\"instance\" has no proxy"));
   }
 
@@ -226,6 +209,26 @@ class StartUpTest {
     assertThatThrownBy(() -> Apps.minimal(bean).close())
         .hasMessageContaining("@Locked cannot take effect on " + StartUpTest.class.getName())
         .hasMessageContaining(reason);
+  }
+
+  @ParameterizedTest
+  @NullSource
+  @ValueSource(strings = {"2.6.15", "2.7.18", "3.0.0", "3.1.12"})
+  void oldSpringBootStopsTheApplication(String version) {
+    assertThatThrownBy(() -> SpringBootCheck.verify(version))
+        .hasMessageContaining("needs Spring Boot 3.2");
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"3.2.0", "3.5.7", "3.10.0", "4.0.0-M1", "10.1.0"})
+  void newerSpringBootIsAccepted(String version) {
+    assertThatCode(() -> SpringBootCheck.verify(version)).doesNotThrowAnyException();
+  }
+
+  @Test
+  void versionIsCheckedWithoutTheAutoConfiguration() {
+    assertThat(new SpringApplication().getInitializers())
+        .hasAtLeastOneElementOfType(SpringBootCheck.class);
   }
 
   static class ThroughProxy {

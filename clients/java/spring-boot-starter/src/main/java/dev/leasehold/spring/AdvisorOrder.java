@@ -1,0 +1,111 @@
+package dev.leasehold.spring;
+
+import java.util.List;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.MethodMatcher;
+import org.springframework.aop.PointcutAdvisor;
+import org.springframework.aop.framework.Advised;
+import org.springframework.aop.support.ComposablePointcut;
+import org.springframework.aop.support.DefaultPointcutAdvisor;
+import org.springframework.aop.support.MethodMatchers;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.config.SmartInstantiationAwareBeanPostProcessor;
+import org.springframework.transaction.interceptor.TransactionInterceptor;
+import org.springframework.util.ClassUtils;
+
+/**
+ * Makes each {@link Locked} method authorize its caller, take its lock and begin its transaction in
+ * that order, whichever precedence the application has given to them.
+ */
+final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor {
+  private static final boolean HAS_REACTOR =
+      ClassUtils.isPresent("reactor.core.publisher.Flux", AdvisorOrder.class.getClassLoader());
+
+  /**
+   * Spring Security's checks before a call. It wraps all of its checks in the same class, so only
+   * their bean names distinguish them.
+   */
+  private static final List<String> AUTHORIZATION_BEANS =
+      List.of(
+          "preFilterAuthorizationAdvisor",
+          "preAuthorizeAuthorizationAdvisor",
+          "securedAuthorizationAdvisor",
+          "jsr250AuthorizationAdvisor");
+
+  /**
+   * The class name prefixes of the checks that an application declares itself, and of older ones.
+   */
+  private static final List<String> AUTHORIZATION_CLASSES =
+      List.of(
+          "org.springframework.security.authorization.method.AuthorizationManagerBefore",
+          "org.springframework.security.authorization.method.PreFilter",
+          "org.springframework.security.access.intercept.aopalliance.");
+
+  private final ConfigurableListableBeanFactory beans;
+
+  AdvisorOrder(ConfigurableListableBeanFactory beans) {
+    this.beans = beans;
+  }
+
+  /** The proxy of a bean with a circular reference is visible only here. */
+  @Override
+  public Object getEarlyBeanReference(Object bean, String beanName) {
+    return postProcessAfterInitialization(bean, beanName);
+  }
+
+  @Override
+  public Object postProcessAfterInitialization(Object bean, String beanName) {
+    if (!(bean instanceof Advised proxy) || proxy.isFrozen()) {
+      return bean;
+    }
+
+    for (Advisor advisor : proxy.getAdvisors()) {
+      if (advisor instanceof LockedAdvisor lock) {
+        lockBeforeTransaction(proxy, lock);
+        authorizeBeforeLock(proxy, lock);
+      }
+    }
+
+    if (HAS_REACTOR) {
+      ReactiveTransactions.addTo(proxy);
+    }
+    return bean;
+  }
+
+  private static void lockBeforeTransaction(Advised proxy, LockedAdvisor lock) {
+    Advisor[] advisors = proxy.getAdvisors();
+
+    for (int i = 0; i < proxy.indexOf(lock); i++) {
+      if (advisors[i].getAdvice() instanceof TransactionInterceptor) {
+        proxy.removeAdvisor(lock);
+        proxy.addAdvisor(i, lock);
+        return;
+      }
+    }
+  }
+
+  /**
+   * The bean's other methods keep their order. So do the checks after a call, which an application
+   * puts inside the transaction so that a denial rolls it back.
+   */
+  private void authorizeBeforeLock(Advised proxy, LockedAdvisor lock) {
+    List<Advisor> advisors = List.of(proxy.getAdvisors());
+
+    for (Advisor advisor : advisors.subList(proxy.indexOf(lock), advisors.size())) {
+      if (advisor instanceof PointcutAdvisor check && authorizesCaller(check)) {
+        proxy.replaceAdvisor(check, restrict(check, MethodMatchers.negate(lock)));
+        proxy.addAdvisor(proxy.indexOf(lock), restrict(check, lock));
+      }
+    }
+  }
+
+  private boolean authorizesCaller(Advisor advisor) {
+    return AUTHORIZATION_BEANS.stream().map(beans::getSingleton).anyMatch(advisor::equals)
+        || AUTHORIZATION_CLASSES.stream().anyMatch(advisor.getClass().getName()::startsWith);
+  }
+
+  private static Advisor restrict(PointcutAdvisor advisor, MethodMatcher methods) {
+    ComposablePointcut pointcut = new ComposablePointcut(advisor.getPointcut());
+    return new DefaultPointcutAdvisor(pointcut.intersection(methods), advisor.getAdvice());
+  }
+}

@@ -1,0 +1,123 @@
+package dev.leasehold.spring;
+
+import java.io.BufferedInputStream;
+import java.io.File;
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyStore;
+import java.security.cert.Certificate;
+import java.security.cert.CertificateFactory;
+import java.util.ArrayList;
+import java.util.Base64;
+import java.util.HashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import javax.net.ssl.TrustManager;
+import javax.net.ssl.TrustManagerFactory;
+import javax.net.ssl.X509TrustManager;
+import org.apache.commons.logging.LogFactory;
+import org.jspecify.annotations.Nullable;
+
+/** Passes a trust store on to the agent, which is another process and reads only PEM files. */
+final class TrustedCertificates {
+  /** Where Debian, Red Hat, SUSE, Alpine and macOS keep the system's root certificates. */
+  private static final List<String> SYSTEM_LOCATIONS =
+      List.of(
+          "/etc/ssl/certs", "/etc/pki/tls/certs", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem");
+
+  /** The files that this JVM has written, by their content. */
+  private static final Map<Set<Certificate>, Path> FILES = new HashMap<>();
+
+  private TrustedCertificates() {}
+
+  /**
+   * Returns a file with the certificates of a trust store. For null, it has those of the JVM and of
+   * the system, and there is no file if the system's suffice.
+   */
+  static synchronized Optional<Path> export(@Nullable KeyStore trustStore) {
+    try {
+      // A file replaces the system's certificates in the agent, and applications rely on those too.
+      Set<Certificate> certificates = trustStore == null ? ofSystem() : new LinkedHashSet<>();
+      if (!certificates.addAll(of(trustStore))) {
+        return Optional.empty();
+      }
+
+      if (!FILES.containsKey(certificates)) {
+        FILES.put(certificates, write(certificates));
+      }
+      return Optional.of(FILES.get(certificates));
+    } catch (IOException | GeneralSecurityException e) {
+      LogFactory.getLog(LeaseholdAutoConfiguration.class)
+          .warn(
+              "locks trust only the system's certificates, since the trust store cannot be exported: "
+                  + e);
+      return Optional.empty();
+    }
+  }
+
+  private static List<Certificate> of(@Nullable KeyStore trustStore)
+      throws GeneralSecurityException {
+    TrustManagerFactory factory =
+        TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+    factory.init(trustStore);
+
+    List<Certificate> certificates = new ArrayList<>();
+    for (TrustManager manager : factory.getTrustManagers()) {
+      if (manager instanceof X509TrustManager x509) {
+        certificates.addAll(List.of(x509.getAcceptedIssuers()));
+      }
+    }
+    return certificates;
+  }
+
+  private static Set<Certificate> ofSystem() {
+    Set<Certificate> certificates = new LinkedHashSet<>();
+
+    for (String location : systemLocations()) {
+      File[] children = new File(location).listFiles();
+      for (File file : children == null ? List.of(new File(location)) : List.of(children)) {
+        try (InputStream pem = new BufferedInputStream(Files.newInputStream(file.toPath()))) {
+          certificates.addAll(CertificateFactory.getInstance("X.509").generateCertificates(pem));
+        } catch (IOException | GeneralSecurityException e) {
+          // Each system has only some of the locations, and keeps other files there too.
+        }
+      }
+    }
+
+    return certificates;
+  }
+
+  /** As in OpenSSL and the agent, two variables replace the usual locations. */
+  private static List<String> systemLocations() {
+    List<String> locations = new ArrayList<>();
+    for (String variable : List.of("SSL_CERT_FILE", "SSL_CERT_DIR")) {
+      String value = System.getenv(variable);
+      if (value != null && !value.isEmpty()) {
+        locations.addAll(List.of(value.split(File.pathSeparator, -1)));
+      }
+    }
+    return locations.isEmpty() ? SYSTEM_LOCATIONS : locations;
+  }
+
+  private static Path write(Set<Certificate> certificates)
+      throws IOException, GeneralSecurityException {
+    Base64.Encoder base64 = Base64.getMimeEncoder(64, new byte[] {'\n'});
+    List<String> lines = new ArrayList<>();
+    for (Certificate certificate : certificates) {
+      lines.add("-----BEGIN CERTIFICATE-----");
+      lines.add(base64.encodeToString(certificate.getEncoded()));
+      lines.add("-----END CERTIFICATE-----");
+    }
+
+    // The file must last as long as the JVM, since an agent that dies is started again.
+    Path file = Files.createTempFile("leasehold-trust-", ".pem");
+    file.toFile().deleteOnExit();
+    return Files.write(file, lines);
+  }
+}

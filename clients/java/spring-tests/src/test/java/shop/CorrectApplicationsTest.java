@@ -1,0 +1,310 @@
+package shop;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import dev.leasehold.LeaseLock;
+import dev.leasehold.Leasehold;
+import dev.leasehold.spring.Locked;
+import java.util.List;
+import java.util.Objects;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Consumer;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+import org.springframework.aop.framework.AopContext;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.context.annotation.EnableAspectJAutoProxy;
+import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.Lazy;
+
+/** Applications that look as if they bypassed the proxy, but hold the lock during every call. */
+class CorrectApplicationsTest {
+  private static final List<Boolean> WAS_HELD = new CopyOnWriteArrayList<>();
+
+  public record Order(long id, String state) {}
+
+  /** The usual `order = repository.save(order)`. */
+  static class SavedEntity {
+    @Locked("order:#{#order.id}")
+    public void pay(Order order) {
+      order = new Order(order.id(), "paid");
+      ship(order);
+    }
+
+    @Locked("order:#{#order.id}")
+    public void ship(Order order) {
+      work("order:" + order.id());
+    }
+  }
+
+  static class CheckedArgument {
+    @Locked("order:#{#id}")
+    public void pay(String id) {
+      ship(Objects.requireNonNull(id));
+    }
+
+    @Locked("order:#{#id}")
+    public void ship(String id) {
+      work("order:" + id);
+    }
+  }
+
+  static class Overload {
+    @Locked("order:#{#id}")
+    public void pay(UUID id) {
+      pay(id.toString());
+    }
+
+    @Locked("order:#{#id}")
+    public void pay(String id) {
+      work("order:" + id);
+    }
+  }
+
+  static class NamedInnerClass {
+    private class Step {
+      void run() {
+        count();
+      }
+    }
+
+    @Locked("stock")
+    public void restock() {
+      new Step().run();
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
+  /** `self` is null only in a unit test without Spring. */
+  static class SelfOrThis {
+    @Autowired @Lazy SelfOrThis self;
+
+    public void checkout(long id) {
+      if (self != null) {
+        self.pay(id);
+      } else {
+        pay(id);
+      }
+    }
+
+    @Locked("order:#{#id}")
+    public void pay(long id) {
+      work("order:" + id);
+    }
+  }
+
+  public interface Importer {
+    void importOne(long id);
+
+    default void importAll(List<Long> ids) {
+      ids.forEach(this::importOne);
+    }
+  }
+
+  /** Overrides the default method precisely to go through the proxy. */
+  static class OverriddenDefault implements Importer {
+    @Autowired ObjectProvider<OverriddenDefault> self;
+
+    @Override
+    public void importAll(List<Long> ids) {
+      ids.forEach(self.getObject()::importOne);
+    }
+
+    @Override
+    @Locked("order:#{#id}")
+    public void importOne(long id) {
+      work("order:" + id);
+    }
+  }
+
+  /** A stage of a completed future runs at once, on this thread. */
+  static class CompletedFuture {
+    @Locked("stock")
+    public void restock() {
+      CompletableFuture.completedFuture(1).thenRun(() -> count());
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
+  static class PrivateHelper {
+    @Locked("order:#{#id}")
+    public void pay(long id) {
+      finishPayment(id);
+    }
+
+    private void finishPayment(long id) {
+      ship(id);
+    }
+
+    @Locked("order:#{#id}")
+    public void ship(long id) {
+      work("order:" + id);
+    }
+  }
+
+  static class OtherParameterName {
+    @Locked("account:#{#from}")
+    public void transfer(long from, long to) {
+      debit(from);
+    }
+
+    @Locked("account:#{#id}")
+    public void debit(long id) {
+      work("account:" + id);
+    }
+  }
+
+  static class HoldsByGetLock {
+    @Autowired Leasehold locks;
+
+    public void checkout(long id) {
+      LeaseLock lock = locks.getLock("order:" + id);
+      lock.lock();
+      try {
+        pay(id);
+      } finally {
+        lock.unlock();
+      }
+    }
+
+    @Locked("order:#{#id}")
+    public void pay(long id) {
+      work("order:" + id);
+    }
+  }
+
+  @EnableAspectJAutoProxy(exposeProxy = true)
+  static class ThroughTheProxy {
+    @Autowired @Lazy ThroughTheProxy self;
+    @Autowired ObjectProvider<ThroughTheProxy> provider;
+
+    public void checkout(ThroughTheProxy another) {
+      self.pay(1);
+      provider.getObject().pay(2);
+      ((ThroughTheProxy) AopContext.currentProxy()).pay(3);
+      another.pay(4);
+      List.of(5L).forEach(id -> self.pay(id));
+      new Runnable() {
+        @Override
+        public void run() {
+          self.pay(6);
+        }
+      }.run();
+    }
+
+    @Locked("order:#{#id}")
+    public void pay(long id) {
+      work("order:" + id);
+    }
+  }
+
+  static class SelfAsInterface implements Importer {
+    @Autowired @Lazy Importer self;
+
+    public void checkout(long id) {
+      if (self != null) {
+        self.importOne(id);
+      } else {
+        importOne(id);
+      }
+    }
+
+    @Override
+    @Locked("order:#{#id}")
+    public void importOne(long id) {
+      work("order:" + id);
+    }
+  }
+
+  static class Template {
+    public void checkout(long id) {
+      pay(id);
+    }
+
+    @Locked("order:#{#id}")
+    public void pay(long id) {
+      work("order:" + id);
+    }
+  }
+
+  static class LockedOverride extends Template {
+    @Override
+    @Locked("order:#{#id}")
+    public void checkout(long id) {
+      super.checkout(id);
+    }
+  }
+
+  static class StockLock {
+    @Locked("stock")
+    public void run(Runnable task) {
+      task.run();
+    }
+  }
+
+  @Import(StockLock.class)
+  static class ReferenceUnderLock {
+    @Autowired StockLock lock;
+
+    public void restock() {
+      lock.run(this::count);
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
+  record Scene<T>(Class<T> bean, Consumer<T> call) {
+    @Override
+    public String toString() {
+      return bean.getSimpleName();
+    }
+  }
+
+  static List<Scene<?>> scenes() {
+    return List.of(
+        new Scene<>(SavedEntity.class, it -> it.pay(new Order(1, "new"))),
+        new Scene<>(CheckedArgument.class, it -> it.pay("1")),
+        new Scene<>(Overload.class, it -> it.pay(UUID.randomUUID())),
+        new Scene<>(NamedInnerClass.class, NamedInnerClass::restock),
+        new Scene<>(SelfOrThis.class, it -> it.checkout(1)),
+        new Scene<>(OverriddenDefault.class, it -> it.importAll(List.of(1L, 2L))),
+        new Scene<>(CompletedFuture.class, CompletedFuture::restock),
+        new Scene<>(PrivateHelper.class, it -> it.pay(1)),
+        new Scene<>(OtherParameterName.class, it -> it.transfer(1, 2)),
+        new Scene<>(HoldsByGetLock.class, it -> it.checkout(1)),
+        new Scene<>(ThroughTheProxy.class, it -> it.checkout(it)),
+        new Scene<>(SelfAsInterface.class, it -> it.checkout(1)),
+        new Scene<>(LockedOverride.class, it -> it.checkout(1)),
+        new Scene<>(ReferenceUnderLock.class, ReferenceUnderLock::restock));
+  }
+
+  @ParameterizedTest
+  @MethodSource("scenes")
+  <T> void applicationStartsAndHoldsItsLock(Scene<T> scene) {
+    WAS_HELD.clear();
+
+    try (App app = App.start(scene.bean())) {
+      scene.call().accept(app.bean(scene.bean()));
+    }
+
+    assertThat(WAS_HELD).containsOnly(true);
+  }
+
+  private static void work(String lock) {
+    WAS_HELD.add(App.isHeld(lock));
+  }
+}

@@ -1,0 +1,262 @@
+package shop;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import dev.leasehold.spring.CurrentLock;
+import dev.leasehold.spring.Locked;
+import jakarta.annotation.PostConstruct;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Supplier;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.beans.factory.DisposableBean;
+import org.springframework.beans.factory.InitializingBean;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.Lazy;
+import org.springframework.context.annotation.Scope;
+import org.springframework.core.PriorityOrdered;
+
+/** What the start-up check rejects, and what it only warns about. */
+class VerificationTest {
+  private static final AtomicInteger RUNS = new AtomicInteger();
+
+  static class Schema {
+    @Locked("schema")
+    public void migrate() {
+      RUNS.incrementAndGet();
+    }
+  }
+
+  static class Annotated implements Cloneable {
+    @PostConstruct
+    @Locked("schema")
+    public void migrate() {
+      RUNS.incrementAndGet();
+    }
+  }
+
+  static class LikeACallback {
+    @Locked("schema")
+    public void afterPropertiesSet() {
+      RUNS.incrementAndGet();
+    }
+
+    @Locked("schema")
+    public void close() {
+      RUNS.incrementAndGet();
+    }
+  }
+
+  static class InheritedInit extends LikeACallback implements InitializingBean {}
+
+  static class InheritedClose extends LikeACallback implements AutoCloseable {}
+
+  static class InitMethod {
+    @Bean(initMethod = "migrate")
+    Schema schema() {
+      return new Schema();
+    }
+  }
+
+  static class DestroyMethod {
+    @Bean(destroyMethod = "migrate")
+    Schema schema() {
+      return new Schema();
+    }
+  }
+
+  static class InferredClose {
+    @Bean
+    LikeACallback bean() {
+      return new LikeACallback();
+    }
+  }
+
+  static class LazyBehindInterface {
+    @Bean
+    @Lazy
+    Cloneable bean() {
+      return new Annotated();
+    }
+  }
+
+  @BeforeEach
+  void resetRuns() {
+    RUNS.set(0);
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      classes = {
+        Annotated.class,
+        InheritedInit.class,
+        InheritedClose.class,
+        InitMethod.class,
+        DestroyMethod.class,
+        InferredClose.class,
+        LazyBehindInterface.class
+      })
+  void lifecycleCallbackIsRejectedBeforeItRuns(Class<?> bean) {
+    assertThatThrownBy(
+            () -> {
+              try (App app = App.start(bean)) {
+                app.context().getBeansOfType(Cloneable.class);
+              }
+            })
+        .hasMessageContaining("lifecycle methods");
+
+    assertThat(RUNS).hasValue(0);
+  }
+
+  @Scope("prototype")
+  static class Prototype extends InheritedClose {}
+
+  static class NotDestroyed {
+    @Bean(destroyMethod = "")
+    InheritedClose bean() {
+      return new InheritedClose();
+    }
+  }
+
+  static class Disposable extends InheritedClose implements DisposableBean {
+    @Override
+    public void destroy() {}
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      classes = {LikeACallback.class, Prototype.class, NotDestroyed.class, Disposable.class})
+  void methodThatSpringNeverCallsIsAccepted(Class<?> bean) {
+    try (App app = App.start(bean)) {
+      app.bean(LikeACallback.class).close();
+
+      assertThat(app.warnings()).isEmpty();
+    }
+
+    assertThat(RUNS).hasValue(1);
+  }
+
+  record EarlyProcessor() implements BeanPostProcessor, PriorityOrdered {
+    @Override
+    public int getOrder() {
+      return 0;
+    }
+  }
+
+  @Import(Schema.class)
+  static class UsedByPostProcessor {
+    @Bean
+    static EarlyProcessor processor(Schema schema) {
+      schema.migrate();
+      return new EarlyProcessor();
+    }
+  }
+
+  @Test
+  void beanWithoutProxyIsRejectedBeforeItIsUsed() {
+    assertThatThrownBy(() -> App.start(UsedByPostProcessor.class))
+        .hasMessageContaining("has no proxy");
+
+    assertThat(RUNS).hasValue(0);
+  }
+
+  static class PublicCaller extends Schema {
+    public void deploy() {
+      migrate();
+    }
+  }
+
+  public static class InheritedCaller extends PublicCaller {}
+
+  @ParameterizedTest
+  @ValueSource(classes = {PublicCaller.class, InheritedCaller.class})
+  void certainSelfCallIsRejected(Class<?> bean) {
+    assertThatThrownBy(() -> App.start(bean)).hasMessageContaining("deploy() calls it on `this`");
+  }
+
+  static class PackagePrivateCaller extends Schema {
+    void deploy() {
+      migrate();
+    }
+  }
+
+  static class LockedCaller extends Schema {
+    @Locked("other")
+    public void deploy() {
+      migrate();
+    }
+  }
+
+  static class InLambda extends Schema {
+    public void deploy() {
+      List.of(1).forEach(it -> migrate());
+    }
+  }
+
+  static class MethodReference extends Schema {
+    public Runnable deploy() {
+      return this::migrate;
+    }
+  }
+
+  static class AssertingCaller extends Schema {
+    public void deploy() {
+      CurrentLock.assertHeld();
+      migrate();
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      classes = {
+        PackagePrivateCaller.class,
+        LockedCaller.class,
+        InLambda.class,
+        MethodReference.class,
+        AssertingCaller.class
+      })
+  void otherSelfCallCausesOneWarning(Class<?> bean) {
+    try (App app = App.start(bean)) {
+      assertThat(app.warnings()).singleElement().asString().contains("deploy", "on `this`");
+    }
+  }
+
+  @Test
+  void selfInjectionPassesTheStrictestCheck() {
+    try (App app =
+        App.start(CorrectApplicationsTest.ThroughTheProxy.class, "leasehold.verify=fail")) {
+      assertThat(app.warnings()).isEmpty();
+    }
+  }
+
+  @Test
+  void propertyTurnsAWarningIntoAFailure() {
+    assertThatThrownBy(() -> App.start(InLambda.class, "leasehold.verify=fail"))
+        .hasMessageContaining("may not take effect");
+  }
+
+  static class TwoMistakes extends PublicCaller {
+    @Locked("schema")
+    public Supplier<Boolean> plan() {
+      boolean wasHeld = App.isHeld("schema");
+      return () -> wasHeld;
+    }
+  }
+
+  /** YAML reads {@code off} as {@code false}. */
+  @ParameterizedTest
+  @CsvSource({"warn, 2", "OFF, 0", "false, 0"})
+  void propertyLetsAnApplicationWithMistakesRun(String value, int warnings) {
+    try (App app = App.start(TwoMistakes.class, "leasehold.verify=" + value)) {
+      assertThat(app.bean(TwoMistakes.class).plan().get()).isTrue();
+      assertThat(app.warnings()).hasSize(warnings);
+    }
+  }
+}
