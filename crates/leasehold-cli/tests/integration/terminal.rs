@@ -1,6 +1,7 @@
 //! On a terminal: foreground, Ctrl-C, Ctrl-Z, `fg` and pipelines work as in any shell.
 
-use crate::support::{Process, TestDir, wait_for};
+use crate::support::{Process, TestDir, send_signal, wait_for};
+use leasehold_testkit::skip;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -97,6 +98,28 @@ fn ctrl_c_interrupts_command_once() {
     shell.enter("echo \"code $?\"");
     let shown = shell.expect("code 3");
     assert_eq!(shown.matches("interrupted").count(), 1, "{shown}");
+}
+
+/// In a pipeline, the command shares the process group of its job.
+#[test]
+fn unkillable_command_in_pipeline_is_reported() {
+    let as_other_user = ["--reuid=1234", "--clear-groups", "true"];
+    if !Command::new("setpriv").args(as_other_user).output().unwrap().status.success() {
+        return skip::because("only root can start a process of another user");
+    }
+
+    let dir = TestDir::new();
+    let mut shell = Shell::start(&dir);
+    let run = "echo $BASHPID > pid; exec setpriv --bounding-set=-kill $L run a";
+    let job = "setpriv --reuid=1234 --clear-groups sh -c 'echo started; read x'";
+    shell.enter(&format!("({run} -- {job}) | cat; echo finished"));
+    shell.expect("started");
+
+    send_signal(dir.read("pid").trim().parse().unwrap(), "TERM");
+
+    shell.expect("cannot be killed by this user");
+    shell.enter("");
+    shell.expect("finished");
 }
 
 #[test]

@@ -28,7 +28,8 @@ use leasehold::Instant;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait,
+    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group,
+    test_kill_process, wait,
 };
 use rustix::termios::tcsetpgrp;
 use signal_target::SignalTarget;
@@ -316,10 +317,12 @@ impl Keeper {
     fn forward_signal(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         let terminates = matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT);
-        let sent = if self.has_exited || (terminates && self.terminal.role == TerminalRole::Shared)
-        {
+        let sent = if self.has_exited {
             self.signal_tree(signal);
             Ok(())
+        } else if terminates && self.terminal.role == TerminalRole::Shared {
+            self.signal_tree(signal);
+            test_kill_process(self.child)
         } else if terminates || signal == Signal::TSTP {
             kill_process_group(self.child, signal)
         } else {
