@@ -1,11 +1,13 @@
 //! Runs commands with a timeout, and kills the processes that a test run has leaked.
 
+use leasehold_testkit::terminal;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, BufRead, BufReader};
 use std::ops::ControlFlow;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
@@ -79,6 +81,13 @@ pub fn run_watched(
     mut watch: impl FnMut(&[String]) -> ControlFlow<()>,
 ) -> io::Result<(Outcome, Vec<LeakedProcess>)> {
     clear_package_env(command);
+    let detach = || {
+        terminal::detach();
+        Ok(())
+    };
+    // SAFETY: the closure only makes system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(detach) };
+
     // Use files, because a leaked process would keep a pipe open forever.
     let (out, err) = (NamedTempFile::new()?, NamedTempFile::new()?);
     let append = |file: &NamedTempFile| fs::File::options().append(true).open(file);

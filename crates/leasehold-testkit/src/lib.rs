@@ -22,6 +22,7 @@ pub mod rounds;
 #[cfg(feature = "redis-client")]
 pub mod sentinel;
 pub mod skip;
+pub mod terminal;
 pub mod tool;
 pub mod web;
 pub mod zookeeper;

@@ -21,6 +21,7 @@ pub struct TestDir {
 
 impl TestDir {
     pub fn new() -> TestDir {
+        leasehold_testkit::terminal::detach();
         TestDir { root: TempDir::new().unwrap() }
     }
 
