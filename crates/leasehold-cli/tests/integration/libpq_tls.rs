@@ -91,6 +91,16 @@ fn logins_over_tls_work_as_in_psql() {
             Encrypted,
         ),
         (BY_CERT, "PGSSLCERT=by_cert.crt PGSSLKEY=by_cert.key", Encrypted),
+        (
+            "postgres://by_cert@localhost:PORT/postgres?sslcert=by_cert.crt",
+            "PGSSLMODE=require PGSSLKEY=by_cert.key",
+            Unverified,
+        ),
+        (
+            "postgres://by_cert@localhost:PORT/postgres?sslkey=by_cert.key",
+            "PGSSLMODE=require PGSSLCERT=by_cert.crt",
+            Unverified,
+        ),
         (BY_NAME, "PGSSLMODE=require PGSSLCERT=missing.crt PGSSLKEY=missing.key", Unverified),
         (BY_NAME, "PGSSLMODE=require PGSSLCERT=missing.crt", Unverified),
         (BY_PASSWORD, "PGCHANNELBINDING=require", Unverified),

@@ -83,6 +83,8 @@ impl LibpqTls {
         } else if is_required_by_url {
             tls.apply_roots_to_verifying_url(url, env);
         }
+        complete_key_pair(url, env);
+
         // A server may reject a certificate that is meant for another one, so a URL that worked
         // without the default file must not start to use it.
         tls.apply_client_cert(url, !is_required_by_url, env);
@@ -225,6 +227,22 @@ impl LibpqTls {
                 "the revocation list {list} is not checked, so a revoked certificate is accepted"
             ));
         }
+    }
+}
+
+/// libpq takes a certificate from the URL and its key from the environment, or the reverse.
+fn complete_key_pair(url: &mut StoreUrl, env: Env<'_>) {
+    let has_any = |names: [&str; 2]| names.iter().any(|name| url.get(name).is_some());
+    let has_cert = has_any(["cert", "sslcert"]);
+    let has_key = has_any(["key", "sslkey"]);
+
+    let (option, variable, default) = match (has_cert, has_key) {
+        (true, false) => ("sslkey", "PGSSLKEY", "postgresql.key"),
+        (false, true) => ("sslcert", "PGSSLCERT", "postgresql.crt"),
+        _ => return,
+    };
+    if let Some(file) = env(variable).or_else(|| default_file(default, env)) {
+        url.set_default(option, file);
     }
 }
 
