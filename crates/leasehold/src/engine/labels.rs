@@ -67,19 +67,37 @@ fn append_labels<'a>(
     client_json: &str,
     labels: impl Iterator<Item = (&'a u64, &'a Arc<str>)>,
 ) -> Option<String> {
-    let (mut fields, mut bytes) = (BTreeMap::new(), 0);
+    let mut fields = Vec::new();
+    let mut bytes = 0;
     for (serial, label) in labels {
-        bytes += label.len() + 24;
+        let field = format!("\"{serial:016x}\":{}", to_ascii_json(label)?);
+        bytes += field.len() + 1;
         if bytes > MAX_TOTAL_LABEL_BYTES {
             break;
         }
-        fields.insert(format!("{serial:016x}"), &**label);
+        fields.push(field);
     }
     if fields.is_empty() {
         return None;
     }
+
     let (start, end) = client_json.split_at(client_json.rfind('}')?);
-    Some(format!("{start},\"labels\":{}{end}", serde_json::to_string(&fields).ok()?))
+    Some(format!("{start},\"labels\":{{{}}}{end}", fields.join(",")))
+}
+
+/// Each write of a lock carries the labels of all of this client's claims on it. So a label that
+/// the database's encoding lacks would fail the requests of the other claims too.
+fn to_ascii_json(text: &str) -> Option<String> {
+    let mut json = String::with_capacity(text.len() + 2);
+
+    for unit in serde_json::to_string(text).ok()?.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => json.push(char::from(byte)),
+            _ => json += &format!("\\u{unit:04x}"),
+        }
+    }
+
+    Some(json)
 }
 
 /// The client info in its stored form.

@@ -22,14 +22,16 @@ async fn postgres_text_outside_encoding_fails_only_its_lock() {
     let mutex = |name: &str| client.mutex(name).unwrap();
 
     // These requests share a batch.
-    let valid = ["a", "b", "café"].map(mutex);
-    let invalid = [mutex("łódź"), mutex("labelled").label("Łódź")];
+    let valid = [mutex("a"), mutex("café"), mutex("labelled").label("Łódź 🔒")];
+    let invalid = [mutex("łódź"), mutex("锁")];
     let (guards, errors) = tokio::join!(
         join_all(valid.iter().map(Lock::acquire)),
         join_all(invalid.into_iter().map(wait_error))
     );
 
     assert!(guards.iter().all(Result::is_ok), "{guards:?}");
+    let holders = client.inspect("labelled").await.unwrap().holders;
+    assert_eq!(holders[0].client_info().unwrap().label.as_deref(), Some("Łódź 🔒"));
     for error in errors {
         assert_eq!(error.kind(), ErrorKind::Config, "{error:?}");
         assert!(error.to_string().contains("encoding"), "{error}");
