@@ -18,6 +18,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.stream.Stream;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509TrustManager;
@@ -80,9 +81,8 @@ final class TrustedCertificates {
     Set<Certificate> certificates = new LinkedHashSet<>();
 
     for (String location : systemLocations()) {
-      File[] children = new File(location).listFiles();
-      for (File file : children == null ? List.of(new File(location)) : List.of(children)) {
-        try (InputStream pem = new BufferedInputStream(Files.newInputStream(file.toPath()))) {
+      for (Path file : filesAt(Path.of(location))) {
+        try (InputStream pem = new BufferedInputStream(Files.newInputStream(file))) {
           certificates.addAll(CertificateFactory.getInstance("X.509").generateCertificates(pem));
         } catch (IOException | GeneralSecurityException e) {
           // Each system has only some of the locations, and keeps other files there too.
@@ -91,6 +91,15 @@ final class TrustedCertificates {
     }
 
     return certificates;
+  }
+
+  /** Unlike a {@code File}, a listed path keeps a name that the locale cannot represent. */
+  private static List<Path> filesAt(Path location) {
+    try (Stream<Path> children = Files.list(location)) {
+      return children.toList();
+    } catch (IOException notADirectory) {
+      return List.of(location);
+    }
   }
 
   /** As in OpenSSL and the agent, two variables replace the usual locations. */
