@@ -9,4 +9,13 @@
   </parent>
 
   <artifactId>leasehold-spring-tests-boot-4</artifactId>
+
+  <dependencies>
+    <!-- Spring Security 7 has moved the classes of @EnableGlobalMethodSecurity here. -->
+    <dependency>
+      <groupId>org.springframework.security</groupId>
+      <artifactId>spring-security-access</artifactId>
+      <scope>test</scope>
+    </dependency>
+  </dependencies>
 </project>

@@ -22,6 +22,7 @@ import org.springframework.security.access.annotation.Secured;
 import org.springframework.security.access.prepost.PostAuthorize;
 import org.springframework.security.access.prepost.PreAuthorize;
 import org.springframework.security.authentication.TestingAuthenticationToken;
+import org.springframework.security.config.annotation.method.configuration.EnableGlobalMethodSecurity;
 import org.springframework.security.config.annotation.method.configuration.EnableMethodSecurity;
 import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.transaction.TransactionExecutionListener;
@@ -43,6 +44,11 @@ class AdvisorOrderTest {
   @EnableMethodSecurity(securedEnabled = true, jsr250Enabled = true, offset = 5000)
   @EnableTransactionManagement
   static class SecurityLate {}
+
+  @SuppressWarnings("deprecation")
+  @EnableGlobalMethodSecurity(prePostEnabled = true, securedEnabled = true, jsr250Enabled = true)
+  @EnableTransactionManagement(order = 0)
+  static class LegacySecurity {}
 
   static class Database {
     @Bean
@@ -93,7 +99,13 @@ class AdvisorOrderTest {
   }
 
   @ParameterizedTest
-  @ValueSource(classes = {DefaultOrder.class, TransactionFirst.class, SecurityLate.class})
+  @ValueSource(
+      classes = {
+        DefaultOrder.class,
+        TransactionFirst.class,
+        SecurityLate.class,
+        LegacySecurity.class
+      })
   void deniedCallerTakesNoLock(Class<?> order) {
     try (App app = App.start(List.of(order, Database.class, Payroll.class))) {
       assertOnlyAdminLocks(app.bean(Payroll.class));
@@ -110,9 +122,10 @@ class AdvisorOrderTest {
     }
   }
 
-  @Test
-  void otherChecksStayInsideTheTransaction() {
-    try (App app = App.start(List.of(TransactionFirst.class, Database.class, Payroll.class))) {
+  @ParameterizedTest
+  @ValueSource(classes = {TransactionFirst.class, LegacySecurity.class})
+  void otherChecksStayInsideTheTransaction(Class<?> order) {
+    try (App app = App.start(List.of(order, Database.class, Payroll.class))) {
       Payroll payroll = app.bean(Payroll.class);
       AtomicInteger outcome = new AtomicInteger(-1);
       logIn("ROLE_GUEST");

@@ -5,8 +5,10 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.leasehold.spring.CurrentLock;
 import dev.leasehold.spring.Locked;
+import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.IntStream;
@@ -60,7 +62,12 @@ class CollectionNamesTest {
   @Test
   void namesLocksEachElement() {
     for (Object ids :
-        List.of(List.of(2, 1, 2), Set.of("1", "2"), new Long[] {1L, 2L}, new int[] {2, 1})) {
+        List.of(
+            List.of(2, 1, 2),
+            Set.of("1", "2"),
+            new Long[] {1L, 2L},
+            new int[] {2, 1},
+            List.of(List.of(1), new int[] {2}))) {
       assertThat(stock.each(ids)).containsOnly("item:1", "item:2");
       assertThat(stock.inFuture(ids).join()).containsOnly("item:1", "item:2");
       assertThat(stock.inMono(ids).block()).containsOnly("item:1", "item:2");
@@ -89,6 +96,15 @@ class CollectionNamesTest {
     assertThat(stock.whole(new long[] {2, 3})).containsOnly("item:[2, 3]");
 
     assertThat(app.warnings()).singleElement().asString().contains("use `names`");
+  }
+
+  @Test
+  void mapInNamesStaysOneLockAndWarns() {
+    assertThat(stock.each(Path.of("a"))).containsOnly("item:a");
+    assertThat(app.warnings()).isEmpty();
+
+    assertThat(stock.each(Map.of(1, 5))).containsOnly("item:{1=5}");
+    assertThat(app.warnings()).singleElement().asString().contains("keySet()");
   }
 
   @Test

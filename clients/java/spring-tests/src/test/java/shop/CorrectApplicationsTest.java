@@ -16,6 +16,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 import org.springframework.aop.framework.AopContext;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.EnableAspectJAutoProxy;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Lazy;
@@ -267,6 +268,33 @@ class CorrectApplicationsTest {
     }
   }
 
+  static class PublicHelper implements Runnable {
+    @Override
+    @Locked("stock")
+    public void run() {
+      step();
+    }
+
+    public void step() {
+      count();
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
+  static class LazyBehindInterface {
+    @Autowired ObjectProvider<Runnable> jobs;
+
+    @Bean
+    @Lazy
+    static Runnable job() {
+      return new PublicHelper();
+    }
+  }
+
   record Scene<T>(Class<T> bean, Consumer<T> call) {
     @Override
     public String toString() {
@@ -287,6 +315,7 @@ class CorrectApplicationsTest {
         new Scene<>(OtherParameterName.class, it -> it.transfer(1, 2)),
         new Scene<>(HoldsByGetLock.class, it -> it.checkout(1)),
         new Scene<>(ThroughTheProxy.class, it -> it.checkout(it)),
+        new Scene<>(LazyBehindInterface.class, it -> it.jobs.getObject().run()),
         new Scene<>(SelfAsInterface.class, it -> it.checkout(1)),
         new Scene<>(LockedOverride.class, it -> it.checkout(1)),
         new Scene<>(ReferenceUnderLock.class, ReferenceUnderLock::restock));

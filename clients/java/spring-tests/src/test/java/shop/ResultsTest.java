@@ -59,7 +59,7 @@ class ResultsTest {
       Reports reports = app.bean(Reports.class);
       List<Runnable> calls =
           List.of(
-              () -> reports.stream(Stream.generate(() -> new byte[100])),
+              () -> reports.stream(Stream.generate(() -> new byte[1000])),
               () -> reports.stream(Stream.generate(() -> "row").parallel()),
               () -> reports.numbers(LongStream.range(0, Long.MAX_VALUE)),
               () -> reports.iterator(Stream.generate(() -> "row").iterator()));

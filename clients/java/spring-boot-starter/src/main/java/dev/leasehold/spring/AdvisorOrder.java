@@ -1,15 +1,21 @@
 package dev.leasehold.spring;
 
+import java.lang.reflect.Method;
 import java.util.List;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.MethodMatcher;
 import org.springframework.aop.PointcutAdvisor;
 import org.springframework.aop.framework.Advised;
+import org.springframework.aop.support.AopUtils;
 import org.springframework.aop.support.ComposablePointcut;
 import org.springframework.aop.support.DefaultPointcutAdvisor;
 import org.springframework.aop.support.MethodMatchers;
+import org.springframework.aop.support.StaticMethodMatcher;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.config.SmartInstantiationAwareBeanPostProcessor;
+import org.springframework.core.Ordered;
+import org.springframework.core.annotation.MergedAnnotations;
+import org.springframework.core.annotation.MergedAnnotations.SearchStrategy;
 import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.util.ClassUtils;
 
@@ -17,7 +23,11 @@ import org.springframework.util.ClassUtils;
  * Makes each {@link Locked} method authorize its caller, take its lock and begin its transaction in
  * that order, whichever precedence the application has given to them.
  */
-final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor {
+final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Ordered {
+  /** The package of the advisor of {@code EnableGlobalMethodSecurity}, which does all checks. */
+  private static final String LEGACY_PACKAGE =
+      "org.springframework.security.access.intercept.aopalliance";
+
   private static final boolean HAS_REACTOR =
       ClassUtils.isPresent("reactor.core.publisher.Flux", AdvisorOrder.class.getClassLoader());
 
@@ -39,12 +49,18 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor {
       List.of(
           "org.springframework.security.authorization.method.AuthorizationManagerBefore",
           "org.springframework.security.authorization.method.PreFilter",
-          "org.springframework.security.access.intercept.aopalliance.");
+          LEGACY_PACKAGE);
 
   private final ConfigurableListableBeanFactory beans;
 
   AdvisorOrder(ConfigurableListableBeanFactory beans) {
     this.beans = beans;
+  }
+
+  /** An ordered post-processor also sees the beans that the unordered ones depend on. */
+  @Override
+  public int getOrder() {
+    return LOWEST_PRECEDENCE;
   }
 
   /** The proxy of a bean with a circular reference is visible only here. */
@@ -93,8 +109,12 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor {
 
     for (Advisor advisor : advisors.subList(proxy.indexOf(lock), advisors.size())) {
       if (advisor instanceof PointcutAdvisor check && authorizesCaller(check)) {
-        proxy.replaceAdvisor(check, restrict(check, MethodMatchers.negate(lock)));
-        proxy.addAdvisor(proxy.indexOf(lock), restrict(check, lock));
+        boolean isLegacy = check.getClass().getPackageName().equals(LEGACY_PACKAGE);
+        MethodMatcher moved =
+            isLegacy ? MethodMatchers.intersection(lock, new WithoutPostAuthorize()) : lock;
+
+        proxy.replaceAdvisor(check, restrict(check, MethodMatchers.negate(moved)));
+        proxy.addAdvisor(proxy.indexOf(lock), restrict(check, moved));
       }
     }
   }
@@ -107,5 +127,18 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor {
   private static Advisor restrict(PointcutAdvisor advisor, MethodMatcher methods) {
     ComposablePointcut pointcut = new ComposablePointcut(advisor.getPointcut());
     return new DefaultPointcutAdvisor(pointcut.intersection(methods), advisor.getAdvice());
+  }
+
+  private static final class WithoutPostAuthorize extends StaticMethodMatcher {
+    private static final String ANNOTATION =
+        "org.springframework.security.access.prepost.PostAuthorize";
+
+    @Override
+    public boolean matches(Method method, Class<?> targetClass) {
+      Method implementation = AopUtils.getMostSpecificMethod(method, targetClass);
+      return !LockedMethod.annotations(implementation).isPresent(ANNOTATION)
+          && !MergedAnnotations.from(targetClass, SearchStrategy.TYPE_HIERARCHY)
+              .isPresent(ANNOTATION);
+    }
   }
 }

@@ -3,8 +3,11 @@ package dev.leasehold.spring;
 import dev.leasehold.Hold;
 import dev.leasehold.LockLostException;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Comparator;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -14,31 +17,57 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 
 /** The locks of one {@link Locked} method, which may come from several holds, as one hold. */
-record HoldGroup(List<String> names, List<Hold> members) implements Hold {
+record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> tokens) implements Hold {
   /** Returns a hold for the names. For each of them, one of the candidates must have the lock. */
   static Hold of(List<String> names, List<Hold> candidates) {
-    Map<String, Hold> byName = byName(candidates);
-    List<Hold> members =
-        names.stream().map(name -> Objects.requireNonNull(byName.get(name))).distinct().toList();
+    Set<String> wanted = new HashSet<>(names);
+    List<Hold> members = new ArrayList<>();
+    Map<String, Long> tokens = new HashMap<>();
+
+    for (Hold candidate : candidates) {
+      int known = tokens.size();
+      tokensOf(candidate, wanted).forEach(tokens::putIfAbsent);
+      if (tokens.size() > known) {
+        members.add(candidate);
+      }
+    }
+    if (tokens.size() < wanted.size()) {
+      throw new IllegalStateException("not all of these locks are held: " + names);
+    }
 
     boolean isWhole = members.size() == 1 && members.get(0).name().equals(names.get(0));
-    return isWhole ? members.get(0) : new HoldGroup(names, members);
+    return isWhole
+        ? members.get(0)
+        : new HoldGroup(names, members, Collections.unmodifiableMap(tokens));
   }
 
   /** Returns the names whose lock none of the holds has. */
   static List<String> missing(List<String> names, List<Hold> holds) {
-    Map<String, Hold> byName = byName(holds);
-    return names.stream().filter(name -> !byName.containsKey(name)).toList();
+    Set<String> held = new HashSet<>(held(names, holds));
+    return names.stream().filter(name -> !held.contains(name)).toList();
   }
 
-  /** Returns the first hold of each lock. */
-  static Map<String, Hold> byName(List<Hold> holds) {
-    Map<String, Hold> byName = new HashMap<>();
-    for (Hold hold : holds) {
-      byName.putIfAbsent(hold.name(), hold);
-      hold.tokens().keySet().forEach(name -> byName.putIfAbsent(name, hold));
+  /** Returns the names whose lock one of the holds has. */
+  static List<String> held(List<String> names, List<Hold> holds) {
+    Set<String> wanted = new HashSet<>(names);
+    Set<String> held = new HashSet<>();
+    holds.forEach(hold -> held.addAll(tokensOf(hold, wanted).keySet()));
+
+    return names.stream().filter(held::contains).toList();
+  }
+
+  /** Searches the smaller of the two, since a batch may re-enter each of its thousands of locks. */
+  private static Map<String, Long> tokensOf(Hold hold, Set<String> wanted) {
+    Map<String, Long> all = hold.tokens();
+    Map<String, Long> found = new HashMap<>();
+
+    for (String name : wanted.size() < all.size() ? wanted : all.keySet()) {
+      Long token = all.get(name);
+      if (token != null && wanted.contains(name)) {
+        found.put(name, token);
+      }
     }
-    return byName;
+    return found;
   }
 
   @Override
@@ -49,14 +78,6 @@ record HoldGroup(List<String> names, List<Hold> members) implements Hold {
   @Override
   public long token() {
     return Objects.requireNonNull(tokens().get(name()));
-  }
-
-  @Override
-  public Map<String, Long> tokens() {
-    Map<String, Long> tokens = new HashMap<>();
-    members.forEach(member -> tokens.putAll(member.tokens()));
-    tokens.keySet().retainAll(Set.copyOf(names));
-    return Map.copyOf(tokens);
   }
 
   @Override

@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import java.lang.reflect.Method;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
@@ -63,14 +64,15 @@ final class LockName {
     StringBuilder name = new StringBuilder();
 
     for (Expression part : parts) {
-      Object value = valueOf(part, context);
-      if (value instanceof Collection<?> elements
-          && !elements.isEmpty()
-          && !hasWarned.getAndSet(true)) {
-        LogFactory.getLog(Locked.class)
-            .warn(
-                "@Locked(name = \"%s\") takes one lock for a whole collection, so calls that share an element do not exclude each other: use `names` to lock each element"
-                    .formatted(template));
+      Object value = part.getValue(context);
+      Collection<?> elements = elementsOf(value);
+      if (elements != null && !elements.isEmpty()) {
+        warnOfOneLock("use `names` to lock each element");
+      }
+
+      // An array has no text of its own, so it is written like a list.
+      if (elements != null && ObjectUtils.isArray(value)) {
+        value = texts(value, describe(part));
       }
       name.append(text(value, describe(part)));
     }
@@ -86,7 +88,7 @@ final class LockName {
     List<String> names = List.of("");
 
     for (Expression part : parts) {
-      List<String> suffixes = texts(valueOf(part, context), describe(part));
+      List<String> suffixes = texts(part.getValue(context), describe(part));
       checkCount((long) names.size() * suffixes.size());
 
       List<String> longer = new ArrayList<>();
@@ -114,20 +116,37 @@ final class LockName {
     return context;
   }
 
-  /** Converts an array to a list of texts, except for bytes and characters, which are one value. */
-  private static @Nullable Object valueOf(Expression part, StandardEvaluationContext context) {
-    Object value = part.getValue(context);
-    if (!ObjectUtils.isArray(value) || value instanceof byte[] || value instanceof char[]) {
-      return value;
+  /** Returns null for a single value. An array of bytes or characters is one. */
+  private static @Nullable Collection<?> elementsOf(@Nullable Object value) {
+    if (ObjectUtils.isArray(value) && !(value instanceof byte[] || value instanceof char[])) {
+      return Arrays.asList(ObjectUtils.toObjectArray(value));
     }
-    return texts(Arrays.asList(ObjectUtils.toObjectArray(value)), describe(part));
+    return value instanceof Collection<?> elements ? elements : null;
   }
 
-  private static List<String> texts(@Nullable Object value, String origin) {
-    if (value instanceof Collection<?> elements) {
-      return elements.stream().map(it -> text(it, "an element of " + origin)).distinct().toList();
+  /** Flattens nested collections, which a projection such as {@code #orders.![itemIds]} yields. */
+  private List<String> texts(@Nullable Object value, String origin) {
+    Collection<?> elements = elementsOf(value);
+    if (elements != null) {
+      return elements.stream()
+          .flatMap(it -> texts(it, "an element of " + origin).stream())
+          .distinct()
+          .toList();
+    }
+
+    if (value instanceof Map || (value instanceof Iterable && !(value instanceof Path))) {
+      warnOfOneLock("pass a collection, such as its keySet() or toList()");
     }
     return List.of(text(value, origin));
+  }
+
+  private void warnOfOneLock(String remedy) {
+    if (!hasWarned.getAndSet(true)) {
+      LogFactory.getLog(Locked.class)
+          .warn(
+              "@Locked takes one lock for all elements in \"%s\", so calls that share an element do not exclude each other: %s"
+                  .formatted(template, remedy));
+    }
   }
 
   private static String describe(Expression part) {

@@ -33,6 +33,8 @@ final class LockedCall {
   /** How long a call waits for a future that its method has not declared. */
   private static final Duration FUTURE_TIMEOUT = Duration.ofSeconds(30);
 
+  private static final int MAX_NAMES_IN_MESSAGE = 10;
+
   private final Leasehold locks;
   private final LockedMethod method;
   private final MethodInvocation call;
@@ -50,8 +52,7 @@ final class LockedCall {
   /** Takes turns with the other coroutines of a reactive method whose locks this call re-enters. */
   @Nullable Object run() throws Throwable {
     List<Gate> gates =
-        names.stream()
-            .filter(HoldGroup.byName(CurrentLock.holds())::containsKey)
+        HoldGroup.held(names, CurrentLock.holds()).stream()
             .map(Turn.currentGates()::get)
             .filter(gate -> gate != null && !gate.isHeldByCurrentThread())
             .toList();
@@ -75,7 +76,7 @@ final class LockedCall {
   private @Nullable Object runInTurn() throws Throwable {
     List<Hold> outer = CurrentLock.holds();
     List<String> missing = HoldGroup.missing(names, outer);
-    List<String> reentered = names.stream().filter(HoldGroup.byName(outer)::containsKey).toList();
+    List<String> reentered = HoldGroup.held(names, outer);
     if (!reentered.isEmpty()) {
       // Acquiring anew after a loss would hide the gap from this method.
       HoldGroup.of(reentered, outer).check();
@@ -282,7 +283,11 @@ final class LockedCall {
   }
 
   private String describe() {
-    return "\"" + String.join("\" or \"", names) + "\"";
+    List<String> shown = names.stream().limit(MAX_NAMES_IN_MESSAGE).toList();
+    String quoted = "\"" + String.join("\" or \"", shown) + "\"";
+
+    int omitted = names.size() - shown.size();
+    return omitted == 0 ? quoted : quoted + " or one of " + omitted + " more";
   }
 
   private interface Wait<T> {

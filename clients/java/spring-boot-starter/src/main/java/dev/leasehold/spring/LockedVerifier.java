@@ -30,6 +30,8 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
   /** The annotated methods of each class that has passed. */
   private final Map<Class<?>, Set<Method>> verified = new ConcurrentHashMap<>();
 
+  private volatile boolean hasStarted;
+
   LockedVerifier(ConfigurableListableBeanFactory beans, LockedAdvisor advisor) {
     this.beans = beans;
     this.advisor = advisor;
@@ -81,6 +83,8 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
         advisor.prepare(method);
       }
     }
+
+    hasStarted = true;
   }
 
   private void reportMissingProxy(Method method, String beanName) {
@@ -103,7 +107,7 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
             .findings()
             .reportMistake(
                 method,
-                "Spring calls lifecycle methods without the proxy: use an ApplicationRunner or an @EventListener");
+                "Spring calls lifecycle methods without the proxy: use an ApplicationRunner or an @EventListener, or @Bean(destroyMethod = \"\") if Spring should not call it");
       }
     }
 
@@ -147,7 +151,8 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
     String problem = caller.name() + "() calls it on `this`, which bypasses the proxy";
     String remedy = "call it through an injected reference to the bean";
 
-    if (caller.lacksLock()) {
+    // A class that appears only now is hidden behind an interface, which may not have the caller.
+    if (caller.lacksLock() && !hasStarted) {
       advisor.findings().reportMistake(callee, problem + ": " + remedy);
     } else {
       advisor

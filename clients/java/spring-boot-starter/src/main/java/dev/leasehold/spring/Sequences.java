@@ -38,8 +38,8 @@ final class Sequences {
     }
   }
 
-  /** One element per KiB of heap, so that an endless sequence ends before the memory does. */
-  private static final long MAX_ELEMENTS = Runtime.getRuntime().maxMemory() / 1024;
+  /** One element per 2 KiB of heap, so that an endless sequence ends before the memory does. */
+  private static final long MAX_ELEMENTS = Runtime.getRuntime().maxMemory() / 2048;
 
   private static final Set<Class<?>> TYPES =
       Set.of(Stream.class, IntStream.class, LongStream.class, DoubleStream.class, Iterator.class);
@@ -116,7 +116,7 @@ final class Sequences {
   private static void checkCount(long count) {
     if (count > MAX_ELEMENTS) {
       throw new IllegalStateException(
-          "a @Locked method returned a stream or iterator with more than %s elements, one per KiB of heap, which cannot be read under the lock: consume it in the method, or set leasehold.streams=lazy to return it unread"
+          "a @Locked method returned a stream or iterator with more than %s elements, one per 2 KiB of heap, which cannot be read under the lock: consume it in the method, or set leasehold.streams=lazy to return it unread"
               .formatted(MAX_ELEMENTS));
     }
   }

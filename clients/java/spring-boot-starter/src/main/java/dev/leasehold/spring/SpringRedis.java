@@ -90,7 +90,7 @@ final class SpringRedis {
     }
 
     LOG.warn(
-        "locks are stored in %s, from spring.data.redis.*, but the application's connection-details bean has %s: set leasehold.url, or remove the properties to follow the bean"
+        "locks are stored in %s, from spring.data.redis.*, but the application's connection-details bean has %s: set leasehold.url, or remove the properties to follow the bean; stop all instances before the store changes"
             .formatted(ofProperties, ofBean));
   }
 
