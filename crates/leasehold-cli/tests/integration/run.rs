@@ -423,6 +423,7 @@ fn default_store_is_per_user_and_is_announced() {
     let mut command = dir.leasehold(&["run", "a", "-q", "--", "true"]);
     let output = command
         .env_remove("LEASEHOLD_URL")
+        .env("HOME", dir.path("other-home"))
         .env("XDG_STATE_HOME", dir.path("100%?state"))
         .output()
         .unwrap();

@@ -45,6 +45,9 @@ impl TestDir {
         command.args(args).current_dir(self.root.path()).stdin(Stdio::null());
         command.env("LEASEHOLD_URL", self.url()).env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
         command.env_remove("LEASEHOLD_HELD");
+
+        // The user's own files, such as a default lock file, must not change the outcome.
+        command.env("HOME", self.path("home")).env_remove("XDG_STATE_HOME");
         command
     }
 
