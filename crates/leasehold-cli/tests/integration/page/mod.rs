@@ -11,6 +11,7 @@ use crate::support::browser::Browser;
 use crate::support::metrics::ServeProcess;
 use crate::support::server::Server;
 use crate::support::{Process, STEP_TIMEOUT, TestDir, code, err, wait_for};
+use futures_util::{StreamExt, stream};
 use leasehold::{Client, Guard};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -187,13 +188,25 @@ fn hold_many(env: &TestEnv, count: usize) -> (Vec<Guard>, Runtime) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let guards = runtime.block_on(async {
         let client = Client::connect(&env.redis.url()).await.unwrap();
-        let mut guards = Vec::new();
-        for i in 0..count {
-            let lock = client.mutex(format!("order:{i}")).unwrap();
-            guards.push(lock.ttl(Duration::from_secs(3600)).acquire().await.unwrap());
-        }
+        let acquire = async |number| {
+            let lock = client.mutex(format!("order:{number}")).unwrap();
+            lock.ttl(Duration::from_secs(3600)).acquire().await.unwrap()
+        };
+
+        // One at a time, each acquire would wait for its turn on a busy machine.
+        let guards = stream::iter(0..count).map(acquire).buffered(100).collect().await;
+
         // The client adds its locks to the registry a moment later.
-        while !client.list().await.is_ok_and(|locks| locks.len() == count) {}
+        let started = Instant::now();
+        loop {
+            let listed = client.list().await.map(|locks| locks.len());
+            if listed.as_ref().is_ok_and(|listed| *listed == count) {
+                break;
+            }
+            assert!(started.elapsed() < STEP_TIMEOUT * 4, "{listed:?} of {count} locks are listed");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+
         guards
     });
     (guards, runtime)

@@ -46,6 +46,12 @@ impl Browser {
             "--hide-scrollbars",
         ]);
         command.args(["--disable-dev-shm-usage", "--remote-debugging-pipe", "--no-first-run"]);
+        // Otherwise the browser contacts its vendor's servers.
+        command.args([
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--disable-sync",
+        ]);
         command.arg(format!("--user-data-dir={}", dir.path("browser").display()));
         command.current_dir(dir.path("")).env("HOME", dir.path(""));
         let process = dir.start_command("browser", command);
