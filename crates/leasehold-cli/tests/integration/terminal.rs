@@ -1,8 +1,8 @@
 //! On a terminal: foreground, Ctrl-C, Ctrl-Z, `fg` and pipelines work as in any shell.
 
-use crate::support::{Process, TestDir, send_signal, wait_for};
+use crate::support::{Process, TestDir, open_pty, send_signal, wait_for};
 use leasehold_testkit::skip;
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::pty::ptsname;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -19,10 +19,7 @@ struct Shell {
 
 impl Shell {
     fn start(dir: &TestDir) -> Shell {
-        let terminal =
-            openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-        grantpt(&terminal).unwrap();
-        unlockpt(&terminal).unwrap();
+        let terminal = open_pty();
         let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
         let tty = OpenOptions::new().read(true).write(true).open(name).unwrap();
         let clone_tty = || OwnedFd::from(tty.try_clone().unwrap());

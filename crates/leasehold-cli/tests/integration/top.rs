@@ -1,9 +1,9 @@
 //! `leasehold top` on a pseudo-terminal: its display, its keys, and restoring the terminal on exit.
 
 use crate::support::server::Server;
-use crate::support::{Process, TestDir, code, err, out, wait_for};
+use crate::support::{Process, TestDir, code, err, open_pty, out, wait_for};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::pty::ptsname;
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -39,10 +39,7 @@ impl Terminal {
 
     /// Starts the command as the leader of a session on this terminal.
     fn with_size(command: Command, (rows, columns): (u16, u16)) -> Terminal {
-        let terminal =
-            openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-        grantpt(&terminal).unwrap();
-        unlockpt(&terminal).unwrap();
+        let terminal = open_pty();
         tcsetwinsize(&terminal, size(rows, columns)).unwrap();
         let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
         let tty = OwnedFd::from(OpenOptions::new().read(true).write(true).open(name).unwrap());

@@ -5,7 +5,10 @@ pub mod browser;
 pub mod metrics;
 pub mod server;
 
+use rustix::fs::{Mode, OFlags, open};
+use rustix::pty::{grantpt, unlockpt};
 use std::fs;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -106,6 +109,16 @@ impl Drop for Process {
             let _ = self.0.wait();
         }
     }
+}
+
+/// Opens the controlling side of a new pseudo-terminal, which no child process inherits.
+pub fn open_pty() -> OwnedFd {
+    // `posix_openpt` has no flag for that on macOS.
+    let pty =
+        open("/dev/ptmx", OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    grantpt(&pty).unwrap();
+    unlockpt(&pty).unwrap();
+    pty
 }
 
 pub fn send_signal(pid: i32, signal: &str) {
