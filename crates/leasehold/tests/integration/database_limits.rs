@@ -224,7 +224,9 @@ async fn wait_for_many(url: &str, waiting: &mut JoinSet<Guard>) -> Vec<Guard> {
         waiting.spawn(async move { lock.acquire().await.unwrap() });
     }
     until("not all claims are queued", async || {
-        active.list().await.unwrap().iter().all(|lock| lock.waiters.len() == 1)
+        // A listing has a fixed timeout, and competes with these claims for a pooler's connections.
+        let listed = active.list().await;
+        listed.is_ok_and(|locks| locks.iter().all(|lock| lock.waiters.len() == 1))
     })
     .await;
     guards
