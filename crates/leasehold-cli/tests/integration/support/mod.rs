@@ -4,6 +4,7 @@ pub mod agent;
 pub mod browser;
 pub mod metrics;
 pub mod server;
+mod signals;
 
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pty::{grantpt, unlockpt};
@@ -25,6 +26,8 @@ pub struct TestDir {
 impl TestDir {
     pub fn new() -> TestDir {
         leasehold_testkit::terminal::detach();
+        signals::reset_for_children();
+
         TestDir { root: TempDir::new().unwrap() }
     }
 
