@@ -233,3 +233,16 @@ async fn capacity_mismatch_is_a_warning_with_both_numbers() {
     let warning = lines.iter().find(|line| line.starts_with("WARN clients disagree")).unwrap();
     assert!(warning.contains("in_use=2 wanted=5"), "{warning}");
 }
+
+#[tokio::test]
+async fn fence_warns_only_if_the_lock_is_shared() {
+    let client = new_client(&MemoryStore::new()).await;
+    let guard = client.rw_lock("fenced").unwrap().write().acquire().await.unwrap();
+
+    let as_writer = guard.fence();
+    guard.downgrade().await.unwrap();
+    assert_eq!(guard.fence(), as_writer);
+
+    let lines = wait_for_events("fenced", "WARN").await;
+    assert_eq!(lines.iter().filter(|line| line.contains("cannot fence")).count(), 1, "{lines:#?}");
+}

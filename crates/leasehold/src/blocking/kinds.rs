@@ -2,6 +2,7 @@
 
 use super::{Guard, Lock};
 use crate::engine::ClaimInfo;
+use crate::fence::Fence;
 use crate::runtime::block_on;
 use crate::{Error, Released};
 use std::time::Duration;
@@ -73,6 +74,14 @@ impl GuardSet {
     /// Returns clones of the guards, sorted by lock name; see [`crate::GuardSet::guards`].
     pub fn guards(&self) -> Vec<Guard> {
         self.inner.guards().iter().cloned().map(Guard::from_async).collect()
+    }
+
+    /// See [`crate::GuardSet::fences`].
+    ///
+    /// # Errors
+    /// Same as [`crate::GuardSet::fences`].
+    pub fn fences(&self) -> Result<Vec<(&str, Fence)>, Error> {
+        self.inner.fences()
     }
 
     /// See [`crate::GuardSet::check`].

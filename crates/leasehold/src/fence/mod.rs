@@ -23,7 +23,7 @@
 //! # let mut database = rusqlite::Connection::open_in_memory()?;
 //! # database.execute_batch("CREATE TABLE orders (id, paid)")?;
 //! let locks = leasehold::Client::connect("memory:").await?; // or redis://localhost
-//! let guard = locks.mutex("order:123:pay")?.acquire().await?;
+//! let guard = locks.mutex("order:123")?.acquire().await?;
 //!
 //! let SqlFence { create_table, sql, resource, token, claim, .. } = guard.fence().sql("order:123");
 //! database.execute(create_table, [])?; // once
@@ -78,12 +78,14 @@ pub struct SqlFence {
     pub claim: String,
 }
 
-/// A script that sets a value, from [`Fence::redis`].
+/// The scripts that get and set a value, from [`Fence::redis`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RedisFence {
-    /// The script, for `EVAL`. It has two keys, then the arguments `token`, `claim` and the value.
+    /// Sets the value, with `EVAL`. It has two keys, then the arguments `token`, `claim` and the value.
     pub script: &'static str,
+    /// Gets the value, and shuts out older holders. It has two keys, then `token` and `claim`.
+    pub read_script: &'static str,
     /// The first key, which stores the value.
     pub value_key: String,
     /// The second key, which records the newest writer.
@@ -95,11 +97,11 @@ pub struct RedisFence {
 }
 
 impl Fence {
-    /// Returns the statement for PostgreSQL or SQLite. `resource` names what you write to, such as
-    /// `order:123`.
+    /// Returns the statement for PostgreSQL or SQLite. `resource` names what you write to. Use the
+    /// name of the lock, as the clients in other languages do.
     ///
-    /// Run it first in the transaction that writes. It fails the transaction if a newer holder has
-    /// written. Other writers of the same resource wait until the transaction ends.
+    /// Run it first in the transaction that writes. It fails if a newer holder has written: roll
+    /// back then. Other writers of the same resource wait until the transaction ends.
     pub fn sql(self, resource: impl Into<String>) -> SqlFence {
         let (create_table, sql) = (include_str!("table.sql"), include_str!("write.sql"));
         self.statement(resource.into(), create_table, sql)
@@ -122,8 +124,10 @@ impl Fence {
         SqlFence { create_table, sql, resource, token, claim }
     }
 
-    /// Returns a script call that sets the value at `key` in Redis. It replies `OK`, or the error
-    /// `STALE` if a newer holder has set the value.
+    /// Returns the scripts that get and set the value at `key` in Redis. Both fail with the error
+    /// `STALE` if a newer holder has used the value.
+    ///
+    /// Read with [`RedisFence::read_script`]: after a plain `GET`, an older holder can still write.
     ///
     /// The newest writer is recorded in `KEY:fence`. In a Cluster, give the key a hash tag, as in
     /// `{stock:7}`, so that both keys have the same slot.
@@ -136,9 +140,15 @@ impl Fence {
     /// #     mut connection: redis::Connection,
     /// # ) -> redis::RedisResult<()> {
     /// let fence = guard.fence().redis("stock:7");
-    /// let mut set = redis::cmd("EVAL");
-    /// set.arg(fence.script).arg(2).arg(fence.value_key).arg(fence.fence_key);
-    /// set.arg(fence.token).arg(fence.claim).arg(24).exec(&mut connection)?;
+    /// let eval = |script: &str| {
+    ///     let mut command = redis::cmd("EVAL");
+    ///     command.arg(script).arg(2).arg(&fence.value_key).arg(&fence.fence_key);
+    ///     command.arg(&fence.token).arg(&fence.claim);
+    ///     command
+    /// };
+    ///
+    /// let stock: i64 = eval(fence.read_script).query(&mut connection)?;
+    /// eval(fence.script).arg(stock - 1).exec(&mut connection)?;
     /// # Ok(())
     /// # }
     /// ```
@@ -146,6 +156,7 @@ impl Fence {
         let value_key = key.into();
         RedisFence {
             script: include_str!("write.lua"),
+            read_script: include_str!("read.lua"),
             fence_key: format!("{value_key}:fence"),
             value_key,
             token: self.token.to_string(),

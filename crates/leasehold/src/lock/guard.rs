@@ -101,8 +101,25 @@ impl Guard {
 
     /// Returns the token and the claim id as one value, with which a resource can reject a holder
     /// whose successor has written. See [`fence`](crate::fence).
+    ///
+    /// A reader, or a holder of only some permits, cannot fence: concurrent holders would reject
+    /// each other. With the `tracing` feature, such a call logs a warning.
     pub fn fence(&self) -> Fence {
+        #[cfg(feature = "tracing")]
+        if let Err(error) = self.require_exclusive() {
+            tracing::warn!(target: "leasehold", resource = self.resource().as_str(), "{error}");
+        }
+
         Fence { token: self.token(), claim: self.claim() }
+    }
+
+    pub(crate) fn require_exclusive(&self) -> Result<(), Error> {
+        if self.hold.active.lock().permits.is_exclusive() {
+            return Ok(());
+        }
+
+        let message = "a reader, or a holder of only some permits, cannot fence";
+        Err(Error::config(message).with_resource(self.resource()))
     }
 
     /// Returns the current state of the hold.
@@ -181,6 +198,10 @@ impl Guard {
                 .with_engine(engine.capabilities().name)
                 .with_resource(self.resource()));
         };
+
+        // The statement identifies this hold by its claim, which a hand-off would pass on.
+        self.forbid_hand_off();
+
         Ok(TransactionCheck {
             sql,
             resource: self.resource().to_string(),

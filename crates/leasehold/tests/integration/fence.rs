@@ -3,7 +3,7 @@
 
 use crate::support::redis::RedisServer;
 use leasehold::fence::{Checker, Fence, SqlFence};
-use leasehold::{ClaimId, Client, ErrorKind, Token};
+use leasehold::{ClaimId, Client, ErrorKind, LockSet, Token};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use sqlx::{MySqlPool, PgPool};
@@ -95,6 +95,37 @@ fn redis_rejects_stale_holder() {
         let value: String = server.query(&["GET", "stock"]);
         assert_eq!(value == fence.to_string(), may_write);
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn redis_read_shuts_out_older_holders() {
+    let server = RedisServer::start();
+    let mut connection = server.connection();
+    let () = server.query(&["SET", "stock", "1"]);
+
+    for (fence, is_newest) in writers() {
+        let call = fence.redis("stock");
+        let mut get = redis::cmd("EVAL");
+        get.arg(call.read_script).arg(2).arg(call.value_key).arg(call.fence_key);
+        let stock = get.arg(call.token).arg(call.claim).query::<u32>(&mut connection);
+
+        let expected = if is_newest { Ok(&1) } else { Err(Some("STALE")) };
+        assert_eq!(stock.as_ref().map_err(redis::RedisError::code), expected, "{fence}");
+    }
+}
+
+#[tokio::test]
+async fn only_exclusive_holders_of_a_set_can_fence() {
+    let client = Client::connect("memory:").await.unwrap();
+    let writer = client.rw_lock("b").unwrap().write();
+    let set = LockSet::new([writer, client.mutex("a").unwrap()]).unwrap().acquire().await.unwrap();
+    let [a, b] = set.guards() else { panic!("{set:?}") };
+
+    assert_eq!(set.fences().unwrap(), [("a", a.fence()), ("b", b.fence())]);
+
+    b.downgrade().await.unwrap();
+    assert_eq!(set.fences().unwrap_err().kind(), ErrorKind::Config);
 }
 
 #[tokio::test]

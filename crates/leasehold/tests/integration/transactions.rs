@@ -156,6 +156,25 @@ async fn sqlite_transaction_fails_if_lock_was_lost() {
 }
 
 #[tokio::test]
+async fn released_hold_fails_check_beside_local_successor() {
+    let server = PostgresServer::start();
+    server.query("CREATE TABLE stock AS SELECT 10 AS pieces");
+    let pool = PgPool::connect(&server.url()).await.unwrap();
+    let client = Client::connect(&server.url()).await.unwrap();
+    let lock = client.mutex("a").unwrap();
+    let mut guard = lock.acquire().await.unwrap();
+
+    // A client hands a lock off only once it has reserved tokens for its waiting tasks.
+    for _ in 0..5 {
+        let check = guard.transaction_check().unwrap();
+        let (next, _) = tokio::join!(biased; lock.acquire(), guard.release());
+        guard = next.unwrap();
+
+        sell!(pool, check, async {}).await.expect_err("the lock was released");
+    }
+}
+
+#[tokio::test]
 async fn store_without_sql_suggests_fencing_token() {
     let client = Client::connect("memory:").await.unwrap();
     let error = acquire(&client, "a").await.transaction_check().unwrap_err();

@@ -101,6 +101,12 @@ impl AgentHold {
         &self.request
     }
 
+    /// Records a downgrade for the ticket, so that the process that resumes it does not fence.
+    pub fn mark_downgraded(&mut self) {
+        self.request.shared = self.request.shared.map(|_| true);
+        self.request.permits = self.request.permits.map(|(_, capacity)| (1, capacity));
+    }
+
     /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         self.guards.guards()

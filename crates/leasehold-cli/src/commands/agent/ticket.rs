@@ -71,8 +71,11 @@ impl Ticket {
             let msg = format!("at most {MAX_LOCKS} locks can be detached, got {}", guards.len());
             return Err(Error::config(msg));
         }
+
+        // `Guard::fence` would warn about a reader.
+        let identify = |guard: &Guard| Fence { token: guard.token(), claim: guard.claim() };
         let mut locks: Vec<_> =
-            guards.iter().map(|guard| (guard.resource().to_string(), guard.fence())).collect();
+            guards.iter().map(|guard| (guard.resource().to_string(), identify(guard))).collect();
         locks.sort_by_key(|(name, _)| name != request.first_name());
         let options = TicketOptions {
             store: short_hash(fingerprint).into(),

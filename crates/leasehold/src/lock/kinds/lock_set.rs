@@ -219,6 +219,18 @@ impl GuardSet {
         &self.guards
     }
 
+    /// Returns the name and the fence of each lock, sorted by name. Run their statements in this
+    /// order, as the clients in all languages do, so that transactions cannot deadlock.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if the set has a reader, or a holder of only
+    /// some permits.
+    pub fn fences(&self) -> Result<Vec<(&str, Fence)>, Error> {
+        self.guards.iter().try_for_each(Guard::require_exclusive)?;
+
+        Ok(self.guards.iter().map(|guard| (guard.resource().as_str(), guard.fence())).collect())
+    }
+
     /// Checks that at least `min_remaining` of each lease is left. See [`Guard::check`].
     ///
     /// # Errors

@@ -335,6 +335,8 @@ impl Session {
             match results.into_iter().find_map(Result::err) {
                 Some(error) => session.outbox.fail(id, error),
                 None => {
+                    session.claims.borrow_mut().with_hold(hold, AgentHold::mark_downgraded);
+
                     let req = CheckRequest { hold, max_hold_ms: None, min_hold_ms: None };
                     session.check(id, &req, read_at);
                 }
