@@ -50,6 +50,12 @@
       <version>${spring-boot.version}</version>
       <optional>true</optional>
     </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-jdbc</artifactId>
+      <version>${spring.version}</version>
+      <optional>true</optional>
+    </dependency>
     <!-- Only to compile the health indicator for Spring Boot 3. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>

@@ -62,7 +62,7 @@ impl Client {
         // The conformance suite is written in Python.
         let mut needs = Needs::for_all_tests(&[self.toolchain, Tool::Python, Tool::Redis]);
         if self.toolchain == Tool::Maven {
-            needs.all_tests.push(Tool::Openssl);
+            needs.all_tests.extend([Tool::Openssl, Tool::Postgres, Tool::Mariadb]);
             needs.some_tests = vec![Tool::Jdk21, Tool::UserNamespaces];
             needs.some_tests.extend(long.then_some(Tool::Gradle));
         }

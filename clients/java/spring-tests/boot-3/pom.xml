@@ -12,5 +12,15 @@
 
   <properties>
     <spring-boot.version>3.5.0</spring-boot.version>
+    <mybatis-spring.version>3.0.5</mybatis-spring.version>
   </properties>
+
+  <dependencies>
+    <!-- For the test in the fencing guide. With Spring Boot 4, it would need JUnit 6. -->
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-test</artifactId>
+      <scope>test</scope>
+    </dependency>
+  </dependencies>
 </project>

@@ -1,6 +1,10 @@
 package dev.leasehold.testkit;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.net.Socket;
 import java.util.ArrayList;
 import java.util.List;
 
@@ -21,6 +25,16 @@ public record RedisServer(Process process, int port) implements AutoCloseable {
 
   public String url() {
     return "redis://127.0.0.1:" + port;
+  }
+
+  /** Deletes all locks, as a failover to a lagging replica does. */
+  public void flush() {
+    try (Socket socket = new Socket("127.0.0.1", port)) {
+      socket.getOutputStream().write("FLUSHALL\r\nQUIT\r\n".getBytes(UTF_8));
+      socket.getInputStream().readAllBytes();
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
   }
 
   @Override

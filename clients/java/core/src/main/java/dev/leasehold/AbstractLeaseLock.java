@@ -57,12 +57,15 @@ abstract class AbstractLeaseLock implements LeaseLock {
 
   @Override
   public final long getToken() {
-    return currentHold()
+    return requireHold(this).token();
+  }
+
+  static Hold requireHold(LeaseLock lock) {
+    return lock.currentHold()
         .orElseThrow(
             () ->
                 new IllegalMonitorStateException(
-                    "this thread has not locked \"" + getName() + "\""))
-        .token();
+                    "this thread has not locked \"" + lock.getName() + "\""));
   }
 
   private boolean enterInterruptibly(long timeout, long lease) throws InterruptedException {

@@ -60,6 +60,7 @@ final class AgentHold implements Hold {
   private volatile @Nullable Runnable beforeDetach;
   private volatile @Nullable Report report;
   private volatile long minHoldEnd;
+  private volatile boolean isDowngraded;
 
   // These are used only under the lock.
   private long checkAt;
@@ -432,6 +433,7 @@ final class AgentHold implements Hold {
 
   /** Turns a writer into a reader, or keeps one permit of a semaphore. */
   void downgrade() {
+    isDowngraded = true;
     try {
       change("\"do\":\"downgrade\"");
     } catch (UnavailableException e) {
@@ -492,6 +494,25 @@ final class AgentHold implements Hold {
         .fields()
         .forEach((each, token) -> tokens.put(each, Long.parseUnsignedLong(token.toString())));
     return Map.copyOf(tokens);
+  }
+
+  @Override
+  public Map<String, Fence> fences() {
+    if (isDowngraded || options.isRead() || options.getPermits() < options.getCapacity()) {
+      throw new InvalidRequestException(
+          "a reader of \"" + name + "\", or a holder of only some of its permits, cannot fence");
+    }
+
+    // An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
+    String firstClaim = grant.text("claim", "");
+    Message claims = grant.object("claims");
+
+    Map<String, Fence> fences = new HashMap<>();
+    tokens()
+        .forEach(
+            (each, token) ->
+                fences.put(each, new Fence(each, token, claims.text(each, firstClaim))));
+    return Map.copyOf(fences);
   }
 
   @Override

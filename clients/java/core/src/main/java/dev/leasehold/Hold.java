@@ -1,5 +1,7 @@
 package dev.leasehold;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -20,6 +22,52 @@ public interface Hold extends AutoCloseable {
 
   /** Returns the fencing token of each lock of this hold, by name. */
   Map<String, Long> tokens();
+
+  /**
+   * Returns the fence of each lock of this hold, by name.
+   *
+   * @throws InvalidRequestException for a reader, or a holder of only some permits
+   */
+  default Map<String, Fence> fences() {
+    throw new UnsupportedRequestException("this hold cannot fence");
+  }
+
+  /**
+   * Makes the connection's transaction safe from stale holders. Call it before the first read. It
+   * runs one statement per lock on the {@link FenceTable}, and newer holders then wait until the
+   * transaction ends. Roll back after any exception.
+   *
+   * @throws LockLostException with {@link LossReason#STALE} if a newer holder has written
+   * @throws InvalidRequestException in auto-commit mode, without the table, or for a reader or a
+   *     holder of only some permits
+   * @throws UnsupportedRequestException if the database is unknown, or ignores {@code CHECK}
+   * @throws SQLException for any other error of the database, such as a timeout
+   */
+  default void fence(Connection connection) throws SQLException {
+    FenceTable.write(connection, fences().values());
+  }
+
+  /**
+   * Returns the string at {@code key} in Redis, which rejects stale holders.
+   *
+   * @throws InvalidRequestException if this hold has several locks, or cannot {@link #fence}
+   */
+  default FencedValue fenceValue(FencedValue.Eval redis, String key) {
+    if (tokens().size() > 1) {
+      throw new InvalidRequestException(
+          "this hold has several locks: name the one that protects " + key);
+    }
+    return fenceValue(redis, key, name());
+  }
+
+  /** Returns the string at {@code key} in Redis, which one of this hold's locks protects. */
+  default FencedValue fenceValue(FencedValue.Eval redis, String key, String lock) {
+    Fence fence = fences().get(lock);
+    if (fence == null) {
+      throw new InvalidRequestException("this hold does not have the lock \"" + lock + "\"");
+    }
+    return new FencedValue(redis, key, fence);
+  }
 
   /** Returns whether the lock is certainly held now. This reads only the clock. */
   boolean isHeld();

@@ -1,5 +1,7 @@
 package dev.leasehold;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
@@ -111,4 +113,13 @@ public interface LeaseLock extends Lock {
    * @throws IllegalMonitorStateException if this thread has not locked the lock
    */
   long getToken();
+
+  /**
+   * Calls {@link Hold#fence} for this thread's hold, or for each lock of a multi-lock.
+   *
+   * @throws IllegalMonitorStateException if this thread has not locked the lock
+   */
+  default void fence(Connection connection) throws SQLException {
+    AbstractLeaseLock.requireHold(this).fence(connection);
+  }
 }

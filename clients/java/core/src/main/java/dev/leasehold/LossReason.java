@@ -23,7 +23,9 @@ public enum LossReason {
   /** The client failed, as with a full heap, or does not know the agent's reason. */
   OTHER,
   /** The JVM stood still for longer than {@link LockOptions#silence}. */
-  SILENCE;
+  SILENCE,
+  /** A fence rejected the hold, since a newer holder has written. */
+  STALE;
 
   static LossReason of(@Nullable String word) {
     return switch (word == null ? "" : word) {

@@ -1,5 +1,7 @@
 package dev.leasehold;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
@@ -126,6 +128,14 @@ final class MultiLock extends AbstractLeaseLock {
   @Override
   public boolean forceUnlock() {
     return !locks.stream().filter(SingleLock::forceUnlock).toList().isEmpty();
+  }
+
+  @Override
+  public void fence(Connection connection) throws SQLException {
+    List<Fence> fences =
+        locks.stream().flatMap(lock -> requireHold(lock).fences().values().stream()).toList();
+
+    FenceTable.write(connection, fences);
   }
 
   @Override

@@ -33,7 +33,7 @@ final class Resumption {
     try {
       AgentHold hold = request(ticket);
       List<String> names = grant.list("names", String.class);
-      report.describe(names.isEmpty() ? List.of(hold.name()) : names, kindOf(grant));
+      report.describe(names.isEmpty() ? List.of(hold.name()) : names, optionsOf(grant).kindName());
       if (!hold.reportTo(report)) {
         hold.giveUp();
         throw hold.lossException();
@@ -49,11 +49,20 @@ final class Resumption {
     }
   }
 
-  private static String kindOf(Message grant) {
+  private static LockOptions optionsOf(Message grant) {
+    LockOptions options =
+        LockOptions.defaults()
+            .minHold(Duration.ofMillis(grant.number("min_hold_ms")))
+            .lockDelay(Duration.ofMillis(grant.number("lock_delay_ms")));
+
     if (grant.fields().get("shared") instanceof Boolean isShared) {
-      return isShared ? "read" : "write";
+      return isShared ? options.read() : options.write();
     }
-    return grant.has("permits") ? "semaphore" : "mutex";
+
+    List<Long> permits = grant.list("permits", Long.class);
+    return permits.isEmpty()
+        ? options
+        : options.permits(permits.get(0).intValue(), permits.get(1).intValue());
   }
 
   private AgentHold request(String ticket) throws InterruptedException {
@@ -120,11 +129,8 @@ final class Resumption {
     grant = answer;
     client.onStoreAnswered();
     answer.list("warnings", String.class).forEach(client.background::warn);
-    LockOptions options =
-        LockOptions.defaults()
-            .minHold(Duration.ofMillis(answer.number("min_hold_ms")))
-            .lockDelay(Duration.ofMillis(answer.number("lock_delay_ms")));
-    AgentHold hold = new AgentHold(client, connection, id, answer.text("name", ""), options);
+    AgentHold hold =
+        new AgentHold(client, connection, id, answer.text("name", ""), optionsOf(answer));
     // This thread reads the next message, so the hold is there before its loss.
     connection.holds().put(id, hold);
     if (result.isDone()) {

@@ -20,8 +20,8 @@ import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.util.ClassUtils;
 
 /**
- * Makes each {@link Locked} method authorize its caller, take its lock and begin its transaction in
- * that order, whichever precedence the application has given to them.
+ * Makes each {@link Locked} method authorize its caller, take its lock, begin its transaction and
+ * fence in that order, whichever precedence the application has given to them.
  */
 final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Ordered {
   /** The package of the advisor of {@code EnableGlobalMethodSecurity}, which does all checks. */
@@ -79,6 +79,8 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
       if (advisor instanceof LockedAdvisor lock) {
         lockBeforeTransaction(proxy, lock);
         authorizeBeforeLock(proxy, lock);
+      } else if (advisor instanceof FenceAdvisor fence) {
+        fenceFirstInTransaction(proxy, fence);
       }
     }
 
@@ -96,6 +98,15 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
         proxy.removeAdvisor(lock);
         proxy.addAdvisor(i, lock);
         return;
+      }
+    }
+  }
+
+  private static void fenceFirstInTransaction(Advised proxy, FenceAdvisor fence) {
+    for (Advisor advisor : proxy.getAdvisors()) {
+      if (advisor.getAdvice() instanceof TransactionInterceptor) {
+        proxy.removeAdvisor(fence);
+        proxy.addAdvisor(proxy.indexOf(advisor) + 1, fence);
       }
     }
   }

@@ -1,5 +1,6 @@
 package dev.leasehold.spring;
 
+import dev.leasehold.Fence;
 import dev.leasehold.Hold;
 import dev.leasehold.LockLostException;
 import java.time.Duration;
@@ -78,6 +79,15 @@ record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> token
   @Override
   public long token() {
     return Objects.requireNonNull(tokens().get(name()));
+  }
+
+  @Override
+  public Map<String, Fence> fences() {
+    Map<String, Fence> fences = new HashMap<>();
+    members.forEach(member -> member.fences().forEach(fences::putIfAbsent));
+
+    fences.keySet().retainAll(tokens.keySet());
+    return Collections.unmodifiableMap(fences);
   }
 
   @Override

@@ -39,7 +39,7 @@ import org.springframework.util.StringUtils;
  * present.
  */
 @AutoConfiguration
-@ImportRuntimeHints(BinaryHints.class)
+@ImportRuntimeHints({BinaryHints.class, FenceHints.class})
 @EnableConfigurationProperties(LeaseholdProperties.class)
 @Import({
   LeaseholdAutoConfiguration.ProxyRegistrar.class,
@@ -97,6 +97,18 @@ public final class LeaseholdAutoConfiguration {
   static LockedAdvisor leaseholdLockedAdvisor(
       ConfigurableListableBeanFactory beans, Environment environment) {
     return new LockedAdvisor(beans, environment);
+  }
+
+  @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static FenceAdvisor leaseholdFenceAdvisor(LockedAdvisor lock) {
+    return new FenceAdvisor(lock);
+  }
+
+  @Bean
+  static FenceSchema leaseholdFenceSchema(
+      ConfigurableListableBeanFactory beans, Environment environment) {
+    return new FenceSchema(beans, environment);
   }
 
   @Bean

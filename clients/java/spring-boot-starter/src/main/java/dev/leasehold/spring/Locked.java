@@ -53,6 +53,18 @@ public @interface Locked {
   String[] names() default {};
 
   /**
+   * Whether the database rejects this method's transaction if a newer holder of the lock has
+   * written. Then no pause or failover can lose an update.
+   *
+   * <p>The method needs a read-write transaction on PostgreSQL, MySQL, MariaDB or H2 that begins
+   * under the lock, and the table {@code leasehold_fence}. A stale holder rolls back with a {@code
+   * LockLostException}. A loss that is found after the commit is only logged.
+   *
+   * @return false to rely on the lock alone
+   */
+  boolean fence() default false;
+
+  /**
    * How long to wait for the lock.
    *
    * @return a duration; by default {@code leasehold.timeout}, or zero on a {@code @Scheduled}

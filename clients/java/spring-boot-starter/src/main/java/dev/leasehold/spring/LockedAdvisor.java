@@ -78,6 +78,10 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     try {
       LeaseholdProperties defaults = beans.getBean(LeaseholdProperties.class);
       LockedMethod parsed = new LockedMethod(method, defaults, streams.get(), beans);
+      if (parsed.isFenced) {
+        beans.getBean(FenceSchema.class).initialize();
+      }
+
       methods.put(method, parsed);
       return parsed;
     } catch (RuntimeException e) {
@@ -88,17 +92,20 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     }
   }
 
-  private @Nullable Object invoke(MethodInvocation call) throws Throwable {
+  LockedMethod settings(MethodInvocation call) {
     Object target = call.getThis();
-    Method method =
-        target == null ? call.getMethod() : implementation(call.getMethod(), target.getClass());
-    LockedMethod settings = settings(method);
+    return settings(
+        target == null ? call.getMethod() : implementation(call.getMethod(), target.getClass()));
+  }
+
+  private @Nullable Object invoke(MethodInvocation call) throws Throwable {
+    LockedMethod settings = settings(call);
     return settings.kind.isReactive()
         ? new ReactiveCall(client.get(), settings, settings.evaluateNames(call)).intercept(call)
         : new LockedCall(client.get(), settings, call, findings()).run();
   }
 
-  private static Method implementation(Method method, Class<?> targetClass) {
+  static Method implementation(Method method, Class<?> targetClass) {
     // The methods of a JDK proxy, such as a Spring Data repository, are final and lack annotations.
     return Proxy.isProxyClass(targetClass)
         ? method

@@ -163,12 +163,37 @@ final class LockedCall {
   }
 
   /** Releases the lock, but not before the caller's transaction has completed. */
-  private static void leave(LeaseLock lock, Hold hold) {
-    if (TransactionGuard.isActive()) {
+  private void leave(LeaseLock lock, Hold hold) {
+    if (method.isFenced) {
+      leaveFenced(lock);
+    } else if (TransactionGuard.isActive()) {
       TransactionGuard.register(List.of(hold), () -> unlock(lock));
       hold.check();
     } else {
       unlock(lock);
+    }
+  }
+
+  /**
+   * The method's transaction has completed, and its fence has made a loss harmless. After an
+   * exception, the caller might repeat work that was committed.
+   */
+  private void leaveFenced(LeaseLock lock) {
+    Runnable release =
+        () -> {
+          try {
+            unlock(lock);
+          } catch (LockLostException loss) {
+            LOG.warn(
+                "%s; the fence has protected the transaction of %s"
+                    .formatted(loss.getMessage(), call.getMethod().getName()));
+          }
+        };
+
+    if (TransactionGuard.isActive()) {
+      TransactionGuard.register(List.of(), release);
+    } else {
+      release.run();
     }
   }
 

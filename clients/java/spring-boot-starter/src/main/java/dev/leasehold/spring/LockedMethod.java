@@ -22,6 +22,9 @@ import org.springframework.scheduling.annotation.Schedules;
 
 /** The validated settings of one {@link Locked} method. */
 final class LockedMethod {
+  static final String FENCE_NEEDS_VALUE =
+      "fence = true cannot protect a reactive or future result, whose work runs outside of the transaction";
+
   private static final Duration SHORTEST_TTL = Duration.ofMillis(400);
   private static final Duration ONE_DAY = Duration.ofHours(24);
 
@@ -34,6 +37,7 @@ final class LockedMethod {
   final Duration timeout;
   final Duration ttl;
   final boolean skipsIfBusy;
+  final boolean isFenced;
   final ResultKind kind;
   final Sequences.Mode streams;
 
@@ -54,6 +58,9 @@ final class LockedMethod {
     this.streams = streams;
     kind = ResultKind.of(method);
     kind.requireLibraries(method);
+
+    isFenced = locked.fence();
+    refuseIf(isFenced && finishesLater(method), FENCE_NEEDS_VALUE);
 
     refuseIf(
         locked.skipIfBusy() && !kind.mayBeEmpty(method),
@@ -97,6 +104,13 @@ final class LockedMethod {
     return all.isEmpty()
         ? List.of(names.get(0).evaluate(bean, call.getArguments()))
         : List.copyOf(all);
+  }
+
+  private static boolean finishesLater(Method method) {
+    Class<?> result = method.getReturnType();
+
+    return ResultKind.of(method) != ResultKind.VALUE
+        || (ResultKind.isDeferred(result) && !Sequences.isSequence(result));
   }
 
   private static List<String> templates(Locked locked, Attributes text) {

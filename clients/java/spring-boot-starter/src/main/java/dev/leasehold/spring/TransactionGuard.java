@@ -7,30 +7,54 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Ties transactions to locks: none commits after a loss, and none outlives its lock. */
-final class TransactionGuard implements BeanPostProcessor, TransactionExecutionListener {
+final class TransactionGuard implements BeanPostProcessor {
   @Override
   public Object postProcessBeforeInitialization(Object bean, String beanName) {
     if (bean instanceof AbstractPlatformTransactionManager manager) {
       // The application's collection may be immutable, or shared with another manager.
       List<TransactionExecutionListener> listeners =
           new ArrayList<>(manager.getTransactionExecutionListeners());
-      listeners.add(this);
+      listeners.add(new Listener(manager));
       manager.setTransactionExecutionListeners(listeners);
     }
     return bean;
   }
 
-  /** Guards a transaction that begins inside a {@link Locked} method. */
-  @Override
-  public void afterBegin(TransactionExecution transaction, @Nullable Throwable failure) {
-    List<Hold> holds = CurrentLock.holds();
-    if (failure == null && !holds.isEmpty() && isActive()) {
+  /** Guards the transactions that begin inside a {@link Locked} method. */
+  private static final class Listener implements TransactionExecutionListener {
+    private final TransactionManager manager;
+
+    Listener(TransactionManager manager) {
+      this.manager = manager;
+    }
+
+    @Override
+    public void afterBegin(TransactionExecution transaction, @Nullable Throwable failure) {
+      List<Hold> holds = CurrentLock.holds();
+      if (failure != null || holds.isEmpty() || !isActive()) {
+        return;
+      }
+
       register(holds, () -> {});
+
+      // Spring also reports a savepoint as the beginning of a transaction.
+      if (transaction.isNewTransaction()) {
+        LockedTransaction.track(manager, transaction, holds);
+      }
+    }
+
+    /** Before Spring 6.2, a synchronization is not notified of savepoints. */
+    @Override
+    public void afterRollback(TransactionExecution transaction, @Nullable Throwable failure) {
+      if (transaction.isNested()) {
+        LockedTransaction.forgetFences();
+      }
     }
   }
 

@@ -1,0 +1,116 @@
+package dev.leasehold;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.Comparator;
+import java.util.Locale;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** The table {@code leasehold_fence}, in PostgreSQL, MySQL, MariaDB or H2. */
+public final class FenceTable {
+  private static final String CONSTRAINT = "a_newer_holder_has_written";
+
+  private static final Set<String> MISSING_TABLE_STATES =
+      Set.of("42P01", "42S02", "42S03", "42S04");
+
+  /** All languages use this order, so that transactions cannot deadlock. */
+  private static final Comparator<Fence> ORDER =
+      Comparator.comparing(fence -> fence.name().getBytes(UTF_8), Arrays::compareUnsigned);
+
+  /** The MySQL databases that are known to enforce the constraint. */
+  private static final Set<String> VERIFIED = ConcurrentHashMap.newKeySet();
+
+  private FenceTable() {}
+
+  /**
+   * Creates the table unless it exists. Call it once, outside of a transaction. For migrations,
+   * this jar has the statements as {@code dev/leasehold/schema-DATABASE.sql}.
+   */
+  public static void create(Connection connection) throws SQLException {
+    try (Statement statement = connection.createStatement()) {
+      statement.execute(SqlDialect.of(connection).readSchema());
+    }
+  }
+
+  /** Does what {@link Hold#fence} does, for the locks of any number of holds. */
+  public static void write(Connection connection, Collection<Fence> fences) throws SQLException {
+    SqlDialect dialect = SqlDialect.of(connection);
+    if (connection.getAutoCommit()) {
+      throw new InvalidRequestException(
+          "a fence protects only its own transaction: call setAutoCommit(false) first");
+    }
+
+    try (PreparedStatement statement = connection.prepareStatement(dialect.write)) {
+      if (dialect == SqlDialect.MYSQL) {
+        verifyConstraint(connection, statement);
+      }
+      for (Fence fence : fences.stream().sorted(ORDER).toList()) {
+        execute(statement, fence);
+      }
+    } catch (SQLException e) {
+      if (MISSING_TABLE_STATES.contains(String.valueOf(e.getSQLState()))) {
+        throw missingTable(dialect, e);
+      }
+      throw e;
+    }
+  }
+
+  private static void execute(PreparedStatement statement, Fence fence) throws SQLException {
+    statement.setString(1, fence.name());
+    statement.setLong(2, fence.token());
+    statement.setString(3, fence.claim());
+
+    try {
+      statement.executeUpdate();
+    } catch (SQLException e) {
+      // The databases have different codes for it, but all name the constraint, in any locale.
+      if (String.valueOf(e.getMessage()).toLowerCase(Locale.ROOT).contains(CONSTRAINT)) {
+        throw fence.rejection(e);
+      }
+      throw e;
+    }
+  }
+
+  /**
+   * Tries a write that must fail, once per database. The version would not tell: MariaDB can turn
+   * its checks off, and a table from before MySQL 8.0.16 still lacks its constraint after an
+   * upgrade.
+   */
+  private static void verifyConstraint(Connection connection, PreparedStatement statement)
+      throws SQLException {
+    String database = connection.getMetaData().getURL() + " " + connection.getCatalog();
+    if (VERIFIED.contains(database)) {
+      return;
+    }
+
+    try {
+      execute(statement, new Fence("", 0, ""));
+    } catch (LockLostException expected) {
+      VERIFIED.add(database);
+      return;
+    }
+
+    throw new UnsupportedRequestException(
+        "this database ignores the CHECK constraint of leasehold_fence, so it would accept stale"
+            + " holders: create the table on MySQL 8.0.16 or newer, or on MariaDB with"
+            + " check_constraint_checks on");
+  }
+
+  private static InvalidRequestException missingTable(SqlDialect dialect, SQLException cause) {
+    InvalidRequestException missing =
+        new InvalidRequestException(
+            ("the table leasehold_fence is missing: add classpath:%s to your migrations, call"
+                    + " FenceTable.create, or in Spring set leasehold.fence.initialize-schema=always")
+                .formatted(dialect.schemaFile()));
+
+    missing.initCause(cause);
+    return missing;
+  }
+}

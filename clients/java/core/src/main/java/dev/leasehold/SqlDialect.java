@@ -1,0 +1,72 @@
+package dev.leasehold;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.UncheckedIOException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Locale;
+import java.util.Objects;
+
+/** The databases that can fence. A test compares their statements with the Rust library's. */
+enum SqlDialect {
+  POSTGRESQL(
+      """
+      INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES (?, ?, ?)
+      ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
+        WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
+        ELSE 0 END
+      """),
+  MYSQL(
+      """
+      INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
+      ON DUPLICATE KEY UPDATE
+        token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
+        claim = VALUES(claim)
+      """),
+  H2(
+      """
+      MERGE INTO leasehold_fence AS newest
+      USING (VALUES (CAST(? AS varchar), CAST(? AS bigint), CAST(? AS varchar))) AS writer (resource, token, claim)
+      ON newest.resource = writer.resource
+      WHEN NOT MATCHED THEN INSERT (resource, token, claim) VALUES (writer.resource, writer.token, writer.claim)
+      WHEN MATCHED THEN UPDATE SET claim = writer.claim, token = CASE
+        WHEN newest.token < writer.token OR (newest.token = writer.token AND newest.claim = writer.claim) THEN writer.token
+        ELSE 0 END
+      """);
+
+  /** Fails if a newer holder has written. Its parameters are the resource, token and claim. */
+  final String write;
+
+  SqlDialect(String write) {
+    this.write = write;
+  }
+
+  static SqlDialect of(Connection connection) throws SQLException {
+    String product = connection.getMetaData().getDatabaseProductName();
+
+    return switch (product) {
+      case "PostgreSQL" -> POSTGRESQL;
+      case "MySQL", "MariaDB" -> MYSQL;
+      case "H2" -> H2;
+      default ->
+          throw new UnsupportedRequestException(
+              "a fence needs PostgreSQL, MySQL, MariaDB or H2, but the database is " + product);
+    };
+  }
+
+  /** Returns the path of the resource that creates the table. */
+  String schemaFile() {
+    return "dev/leasehold/schema-" + name().toLowerCase(Locale.ROOT) + ".sql";
+  }
+
+  String readSchema() {
+    try (InputStream file = SqlDialect.class.getResourceAsStream("/" + schemaFile())) {
+      return new String(Objects.requireNonNull(file, schemaFile()).readAllBytes(), UTF_8);
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
+  }
+}

@@ -1,0 +1,55 @@
+package dev.leasehold.spring;
+
+import java.lang.reflect.Method;
+import java.util.Optional;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
+import org.jspecify.annotations.Nullable;
+import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
+import org.springframework.core.annotation.MergedAnnotation;
+
+/**
+ * Runs the fence statements of a {@link Locked} method. {@link AdvisorOrder} puts it right inside
+ * the method's transaction; anywhere else, it finds no transaction and fails.
+ */
+@SuppressWarnings("serial") // a proxy that takes locks is never serialized
+final class FenceAdvisor extends StaticMethodMatcherPointcutAdvisor {
+  private final LockedAdvisor lock;
+
+  FenceAdvisor(LockedAdvisor lock) {
+    this.lock = lock;
+
+    setClassFilter(lock.getClassFilter());
+    setAdvice((MethodInterceptor) this::invoke);
+  }
+
+  @Override
+  public boolean matches(Method method, Class<?> targetClass) {
+    MergedAnnotation<Locked> locked =
+        LockedMethod.annotations(LockedAdvisor.implementation(method, targetClass))
+            .get(Locked.class);
+
+    return locked.isPresent() && locked.getBoolean("fence");
+  }
+
+  private @Nullable Object invoke(MethodInvocation call) throws Throwable {
+    LockedTransaction.fence(call.getMethod(), CurrentLock.hold());
+
+    Object result = call.proceed();
+    return result == null ? null : finish(call, result);
+  }
+
+  /** Keeps the work of a lazy result inside the transaction, or else rolls that back. */
+  private Object finish(MethodInvocation call, Object result) {
+    if (lock.settings(call).streams.leavesUnread(result.getClass())) {
+      return result;
+    }
+
+    Optional<Object> copy = Sequences.read(result, call.getMethod().getReturnType());
+    if (copy.isEmpty() && ResultKind.isDeferred(result.getClass())) {
+      throw new IllegalStateException(
+          Findings.describeMistake(call.getMethod(), LockedMethod.FENCE_NEEDS_VALUE));
+    }
+    return copy.orElse(result);
+  }
+}

@@ -1,0 +1,119 @@
+package shop;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.fail;
+
+import dev.leasehold.Fence;
+import dev.leasehold.FenceTable;
+import dev.leasehold.spring.Locked;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import javax.sql.DataSource;
+import org.assertj.core.api.AbstractThrowableAssert;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.EnumSource;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
+import org.springframework.transaction.TransactionException;
+import reactor.core.publisher.Mono;
+
+/** The table of the fences, and the databases and methods that cannot fence. */
+class FenceSetupTest {
+  private static final List<Class<?>> BEANS = List.of(Pool.class, Scopes.class);
+
+  private static AbstractThrowableAssert<?, ?> assertCallFails(App app) {
+    return assertThatThrownBy(() -> app.bean(Scopes.class).fenced(() -> fail("the body ran")));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"POSTGRESQL, embedded", "MARIADB, embedded", "H2, never"})
+  void aMissingTableNamesTheFileThatCreatesIt(Database database, String mode) throws Exception {
+    try (App app =
+        App.start(
+            BEANS, "database=" + database.create(), "leasehold.fence.initialize-schema=" + mode)) {
+      String message =
+          assertCallFails(app)
+              .hasMessageContaining("initialize-schema=always")
+              .actual()
+              .getMessage();
+
+      String file = message.replaceAll(".*(classpath:\\S+).*", "$1");
+      new ResourceDatabasePopulator(app.context().getResource(file))
+          .execute(app.bean(DataSource.class));
+
+      assertThat(app.bean(Scopes.class).fencedResult(() -> "paid")).isEqualTo("paid");
+    }
+  }
+
+  @Test
+  void h2GetsTheTableOnlyIfAMethodIsFenced() throws Exception {
+    String database = "database=" + Database.H2.create();
+
+    try (App app = App.start(Pool.class, database)) {
+      assertThat(app.bean(JdbcTemplate.class).queryForList("show tables")).isEmpty();
+    }
+    try (App app = App.start(BEANS, database)) {
+      assertThat(app.bean(JdbcTemplate.class).queryForList("show tables")).hasSize(1);
+    }
+  }
+
+  @Test
+  void aDatabaseThatIgnoresChecksIsRejected() throws Exception {
+    String url = Database.MARIADB.create() + "&sessionVariables=check_constraint_checks=0";
+
+    try (App app = Pool.start(url, "memory:", Scopes.class)) {
+      assertCallFails(app).hasMessageContaining("ignores the CHECK constraint");
+      assertCallFails(app).hasMessageContaining("ignores the CHECK constraint");
+    }
+  }
+
+  @Test
+  void anUnknownDatabaseIsRejected() {
+    try (App app = App.start(BEANS, "database=jdbc:hsqldb:mem:shop")) {
+      assertCallFails(app).hasMessageContaining("the database is HSQL");
+    }
+  }
+
+  @ParameterizedTest
+  @EnumSource(names = {"POSTGRESQL", "MARIADB"})
+  void aTimeoutKeepsItsOwnException(Database database) throws Exception {
+    String url = database.create();
+
+    try (App app = Pool.start(url, "memory:", Scopes.class);
+        Connection pausedHolder = DriverManager.getConnection(url)) {
+      pausedHolder.setAutoCommit(false);
+      FenceTable.write(pausedHolder, List.of(new Fence("a", 1, "1")));
+
+      assertThatThrownBy(() -> app.bean(Scopes.class).fencedWithTimeout(() -> fail("the body ran")))
+          .isInstanceOfAny(DataAccessException.class, TransactionException.class);
+    }
+  }
+
+  static class Later {
+    @Locked(name = "a", fence = true)
+    public CompletableFuture<String> pay() {
+      return CompletableFuture.completedFuture("paid");
+    }
+  }
+
+  static class Reactive {
+    @Locked(name = "a", fence = true)
+    public Mono<String> pay() {
+      return Mono.just("paid");
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(classes = {Later.class, Reactive.class})
+  void aDeferredResultStopsTheApplication(Class<?> bean) {
+    assertThatThrownBy(() -> App.start(bean, "leasehold.verify=off"))
+        .hasMessageContaining("reactive or future result");
+  }
+}
