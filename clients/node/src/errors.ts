@@ -26,6 +26,7 @@ export type LossReason =
   | "agent"
   | "released"
   | "min_left"
+  | "stale"
   | (string & {});
 
 /** The lock is no longer certain to be held: stop the work that it protects. */

@@ -3,63 +3,15 @@
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
 import { HEARTBEAT, type Connection, type Subscriber } from "./connection.js";
-import { LostError, type LossReason } from "./errors.js";
+import { InvalidRequestError, LostError, type LossReason } from "./errors.js";
+import { fencedValue, fenceTransaction } from "./fence.js";
+import type { Fence, FencedValue, RedisClient, SqlConnection } from "./fence.js";
+import type { Held } from "./held.js";
 import type { Report } from "./listener.js";
 import { detachedTtl, duration, type LockOptions } from "./options.js";
 import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 import { Timer } from "./timers.js";
-
-/** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
-export interface Held extends AsyncDisposable {
-  readonly name: string;
-  /**
-   * The fencing token, which is larger than that of every earlier grant. Store it with each write,
-   * and refuse writes with a smaller one.
-   */
-  readonly token: bigint;
-  /** The token of each lock, if several are held at once. */
-  readonly tokens: Readonly<Record<string, bigint>>;
-  /** The id of this grant, as `inspect` shows it. */
-  readonly claim: string;
-  /**
-   * Is aborted with a {@link LostError} if the lock is lost. While the event loop is blocked, only
-   * {@link check}, {@link left} and {@link aborted} notice that.
-   */
-  readonly signal: AbortSignal;
-  /**
-   * For how many milliseconds the lock is held for sure; 0 after a release or a loss. It learns of
-   * renewals as {@link check} does.
-   */
-  readonly left: number;
-  /** Whether {@link left} is 0. For callbacks that were written for the signal of redlock. */
-  readonly aborted: boolean;
-  /** What {@link check} would throw, if {@link aborted}. */
-  readonly error: LostError | undefined;
-  /**
-   * Throws a {@link LostError} unless the lock is held for `minLeft` more milliseconds.
-   *
-   * It is also right in code that blocks the event loop. Most calls only read the clock. If the known
-   * deadline is out of date, it asks the agent, and blocks for at most 200 ms.
-   */
-  check(minLeft?: number): void;
-  /** Asks the agent for the current deadline without blocking, and then calls {@link check}. */
-  refresh(minLeft?: number): Promise<void>;
-  /** Turns a writer into a reader, or leaves a semaphore's holder with one permit. */
-  downgrade(): Promise<void>;
-  /** Replaces `minHold`, counted from now. */
-  setMinHold(minHold: number): Promise<void>;
-  /**
-   * Stops renewing the lock, keeps it for at least `ttl` milliseconds, and resolves with a ticket
-   * for `Locks.resume`. Anyone who has the ticket can act as the holder.
-   *
-   * This hold is over afterwards, and releasing it does nothing. It stays held only if `ttl` is not
-   * within 400 to 86,400,000, or with an `UnsupportedError`. If it times out, the lock is released.
-   */
-  detach(ttl: number): Promise<string>;
-  /** Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing. */
-  release(): Promise<void>;
-}
 
 /** @internal A deadline that is nearer than this, in milliseconds, is about to expire. */
 export const LEAST_LEFT = 50;
@@ -80,6 +32,9 @@ export class Hold implements Held, Subscriber {
   readonly #connection: Connection;
   readonly #session: Session;
   #claims: Record<string, string> | undefined;
+  /** The fields of the `acquire`, or the response to the `resume`. Both have the kind of the lock. */
+  #terms: string | Message = {};
+  #isDowngraded = false;
   #minHoldAt = 0;
   #id = 0;
   #deadline = 0;
@@ -119,6 +74,7 @@ export class Hold implements Held, Subscriber {
         const { maxHold = Infinity, minHold = answer.min_hold_ms } = options;
         this.name ||= nameOfSet(answer.names ?? [answer.name ?? ""]);
         this.#claims = answer.claims;
+        this.#terms = answer.name === undefined ? fields : answer;
         if (minHold) this.#minHoldAt = now() + minHold;
         if (answer.tokens) this.tokens = parseTokens(answer.tokens);
         // The agent allows for clock drift.
@@ -209,7 +165,47 @@ export class Hold implements Held, Subscriber {
     this.check(minLeft);
   }
 
+  async fence(connection: SqlConnection): Promise<void> {
+    await fenceTransaction(connection, this.#fences());
+  }
+
+  fenceValue(client: RedisClient, key: string, lock?: string): FencedValue {
+    const [fence, another] = this.#fences().filter(({ name }) => name === (lock ?? name));
+
+    if (!fence || another) {
+      throw new InvalidRequestError(`name the lock that protects the value: one of ${this.name}`);
+    }
+    return fencedValue(client, key, fence);
+  }
+
+  #fences(): Fence[] {
+    if (!this.#isExclusive()) {
+      const name = JSON.stringify(this.name);
+      const why = `a reader of ${name}, or a holder of only some of its permits, cannot fence`;
+      throw new InvalidRequestError(why);
+    }
+
+    const tokens = Object.entries(this.tokens);
+    if (tokens.length === 0) tokens.push([this.name, this.token]);
+
+    // An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
+    return tokens.map(([name, token]) => ({
+      name,
+      token,
+      claim: this.#claims?.[name] ?? this.claim,
+    }));
+  }
+
+  #isExclusive(): boolean {
+    if (typeof this.#terms === "string") this.#terms = JSON.parse(`{${this.#terms}}`) as Message;
+    if (this.#terms.shared !== undefined) return !this.#terms.shared && !this.#isDowngraded;
+
+    const [permits, capacity] = this.#terms.permits ?? [1, 1];
+    return capacity === (this.#isDowngraded ? 1 : permits);
+  }
+
   downgrade(): Promise<void> {
+    this.#isDowngraded = true; // also if the response does not arrive
     return this.#change('"do":"downgrade"');
   }
 

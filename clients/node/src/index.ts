@@ -12,7 +12,8 @@ export {
   UnsupportedError,
   type LossReason,
 } from "./errors.js";
-export type { Held } from "./hold.js";
+export { FENCE_TABLE, type FencedValue, type RedisClient, type SqlConnection } from "./fence.js";
+export type { Held } from "./held.js";
 export type { Attempt, FailureCause, LockListener } from "./listener.js";
 export type { Election, Lock, Work } from "./lock.js";
 export { connect, type Locks } from "./locks.js";

@@ -3,7 +3,7 @@
 import type { Target } from "./acquisition.js";
 import { readLock, type LockInfo, type WireLock } from "./claims.js";
 import { InvalidRequestError } from "./errors.js";
-import type { Held } from "./hold.js";
+import type { Held } from "./held.js";
 import { Election, Lock, perform, type Work } from "./lock.js";
 import { abortSignal, count, flag, invalid, object, settingsOf, text } from "./options.js";
 import type { ConnectOptions, LockOptions } from "./options.js";

@@ -1,0 +1,167 @@
+// Makes a database or a Redis value reject stale holders. A test compares the statements with Rust's.
+
+import { InvalidRequestError, LostError } from "./errors.js";
+import { invalid } from "./options.js";
+
+/** The statements that create the table `leasehold_fence`. Run one once, or put it in a migration. */
+export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
+  postgres: `CREATE TABLE IF NOT EXISTS leasehold_fence (
+  resource text PRIMARY KEY,
+  token bigint NOT NULL,
+  claim text NOT NULL,
+  CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
+)`,
+  mysql: `CREATE TABLE IF NOT EXISTS leasehold_fence (
+  resource varbinary(512) PRIMARY KEY,
+  token bigint NOT NULL,
+  claim char(32) NOT NULL,
+  CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
+) ENGINE=InnoDB`,
+};
+
+const POSTGRES_WRITE = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
+ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
+  WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
+  ELSE 0 END`;
+
+const MYSQL_WRITE = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
+ON DUPLICATE KEY UPDATE
+  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
+  claim = VALUES(claim)`;
+
+const REDIS_CHECK = `local token, newest, claim = ARGV[1], string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) (%x+)$')
+if newest then
+  -- Longer digits are the larger number. Lua's own numbers are not exact above 2^53.
+  local is_older = #token < #newest or (#token == #newest and token < newest)
+  if is_older or (token == newest and ARGV[2] ~= claim) then
+    return redis.error_reply('STALE a newer holder of the lock has written this value')
+  end
+end
+redis.call('SET', KEYS[2], token .. ' ' .. ARGV[2])
+`;
+const REDIS_READ = REDIS_CHECK + "return redis.call('GET', KEYS[1])";
+const REDIS_WRITE = REDIS_CHECK + "return redis.call('SET', KEYS[1], ARGV[3])";
+
+/** The flag in the status of a MySQL response that says that a transaction is open. */
+const MYSQL_IN_TRANSACTION = 1;
+
+/** A client of `pg`, or a connection of `mysql2`. */
+export interface SqlConnection {
+  query(sql: string, values: string[]): unknown;
+}
+
+/** A client of `ioredis` or `redis`. */
+export interface RedisClient {
+  eval: (...args: never) => unknown;
+}
+
+/** A string in Redis. Both methods reject with the reason `stale` if a newer holder has used it. */
+export interface FencedValue {
+  /** Resolves with the value, which no older holder can change from now on. */
+  get(): Promise<string | null>;
+  set(value: string | number | bigint): Promise<void>;
+}
+
+/** @internal One lock of a hold. */
+export interface Fence {
+  name: string;
+  token: bigint;
+  claim: string;
+}
+
+interface PostgresClient extends SqlConnection {
+  /** Older versions of `pg` lack it. */
+  getTransactionStatus?(): string | null;
+}
+
+interface MysqlConnection extends SqlConnection {
+  execute(sql: string, values: string[]): Promise<[{ serverStatus: number }]>;
+  /** Only the API with callbacks has it. */
+  promise?(): MysqlConnection;
+}
+
+/** @internal Runs one statement per lock, in the order that all languages use. */
+export async function fenceTransaction(connection: SqlConnection, fences: Fence[]): Promise<void> {
+  const run = statementFor(connection);
+  const sorted = fences.toSorted((a, b) =>
+    Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)),
+  );
+
+  for (const { name, token, claim } of sorted) {
+    const isInTransaction = await explainFailure(name, run([name, String(token), claim]));
+
+    if (!isInTransaction) {
+      throw new InvalidRequestError("a fence protects only its own transaction: begin one first");
+    }
+  }
+}
+
+/** The returned function resolves with false if the statement certainly ran outside a transaction. */
+function statementFor(connection: SqlConnection): (values: string[]) => Promise<boolean> {
+  const has = (member: string): boolean => member in Object(connection);
+
+  if (has("escapeIdentifier")) {
+    const client: PostgresClient = connection;
+    return async (values) => {
+      await client.query(POSTGRES_WRITE, values);
+      return client.getTransactionStatus?.() !== "I";
+    };
+  }
+
+  if (has("beginTransaction") && has("execute")) {
+    const client = connection as MysqlConnection;
+    return async (values) => {
+      const [result] = await (client.promise?.() ?? client).execute(MYSQL_WRITE, values);
+      return (result.serverStatus & MYSQL_IN_TRANSACTION) !== 0;
+    };
+  }
+
+  throw new InvalidRequestError(
+    "fence() needs the connection of your transaction, from pg or mysql2, and not a pool",
+  );
+}
+
+/** @internal */
+export function fencedValue(client: RedisClient, key: string, fence: Fence): FencedValue {
+  const keys = [key, `${key}:fence`];
+  const redis = client as unknown as { eval(...args: unknown[]): Promise<string | null> };
+  const isIoredis = "defineCommand" in client;
+
+  const run = (script: string, ...values: string[]): Promise<string | null> => {
+    const args = [String(fence.token), fence.claim, ...values];
+    const response = isIoredis
+      ? redis.eval(script, keys.length, ...keys, ...args)
+      : redis.eval(script, { keys, arguments: args });
+
+    return explainFailure(fence.name, response);
+  };
+
+  return {
+    get: () => run(REDIS_READ),
+    async set(value) {
+      if (!["string", "number", "bigint"].includes(typeof value)) {
+        throw invalid("the value", "a string or a number", value);
+      }
+      await run(REDIS_WRITE, String(value));
+    },
+  };
+}
+
+/** Replaces the driver's error for a stale holder or a missing table, and passes on all others. */
+async function explainFailure<T>(lock: string, response: Promise<T>): Promise<T> {
+  try {
+    return await response;
+  } catch (cause) {
+    const { code, message = "" } = Object(cause) as { code?: unknown; message?: string };
+
+    if (/a_newer_holder_has_written|STALE a newer holder/.test(message)) {
+      const why = `a newer holder has written. If every holder fails like this, see "Resetting fences" in the fencing guide`;
+      throw Object.assign(new LostError(lock, "stale", why), { cause });
+    }
+    if (code === "42P01" || code === "ER_NO_SUCH_TABLE") {
+      const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";
+      throw new InvalidRequestError(why, { cause });
+    }
+    throw cause;
+  }
+}

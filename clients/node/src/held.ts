@@ -1,0 +1,68 @@
+// The interface of a held lock that user code gets.
+
+import type { LostError } from "./errors.js";
+import type { FencedValue, RedisClient, SqlConnection } from "./fence.js";
+
+/** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
+export interface Held extends AsyncDisposable {
+  readonly name: string;
+  /**
+   * The fencing token, which is larger than that of every earlier grant. Store it with each write,
+   * and refuse writes with a smaller one.
+   */
+  readonly token: bigint;
+  /** The token of each lock, if several are held at once. */
+  readonly tokens: Readonly<Record<string, bigint>>;
+  /** The id of this grant, as `inspect` shows it. */
+  readonly claim: string;
+  /**
+   * Is aborted with a {@link LostError} if the lock is lost. While the event loop is blocked, only
+   * {@link check}, {@link left} and {@link aborted} notice that.
+   */
+  readonly signal: AbortSignal;
+  /**
+   * For how many milliseconds the lock is held for sure; 0 after a release or a loss. It learns of
+   * renewals as {@link check} does.
+   */
+  readonly left: number;
+  /** Whether {@link left} is 0. For callbacks that were written for the signal of redlock. */
+  readonly aborted: boolean;
+  /** What {@link check} would throw, if {@link aborted}. */
+  readonly error: LostError | undefined;
+  /**
+   * Throws a {@link LostError} unless the lock is held for `minLeft` more milliseconds.
+   *
+   * It is also right in code that blocks the event loop. Most calls only read the clock. If the known
+   * deadline is out of date, it asks the agent, and blocks for at most 200 ms.
+   */
+  check(minLeft?: number): void;
+  /** Asks the agent for the current deadline without blocking, and then calls {@link check}. */
+  refresh(minLeft?: number): Promise<void>;
+  /**
+   * Makes a transaction of `pg` or `mysql2` safe from stale holders. Call it right after `BEGIN`.
+   *
+   * If a newer holder has written, it rejects with a {@link LostError} whose reason is `stale`, and
+   * you must roll back. Otherwise newer holders wait until the transaction ends. A reader, or a
+   * holder of only some permits, cannot fence.
+   */
+  fence(connection: SqlConnection): Promise<void>;
+  /**
+   * Returns the string at `key` in Redis, which rejects stale holders. If several locks are held,
+   * `lock` names the one that protects it.
+   */
+  fenceValue(client: RedisClient, key: string, lock?: string): FencedValue;
+  /** Turns a writer into a reader, or leaves a semaphore's holder with one permit. */
+  downgrade(): Promise<void>;
+  /** Replaces `minHold`, counted from now. */
+  setMinHold(minHold: number): Promise<void>;
+  /**
+   * Stops renewing the lock, keeps it for at least `ttl` milliseconds, and resolves with a ticket
+   * for `Locks.resume`. Anyone who has the ticket can act as the holder.
+   *
+   * This hold is over afterwards, and releasing it does nothing. It stays held only if `ttl` is not
+   * within 400 to 86,400,000, or with an `UnsupportedError`. If it times out, the lock is released.
+   */
+  detach(ttl: number): Promise<string>;
+  /** Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing. */
+  release(): Promise<void>;
+}

@@ -1,0 +1,68 @@
+// Fenced values, and which holds can fence. The sale tries the SQL databases.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { createClient } from "@redis/client";
+import Redis from "ioredis";
+import { connect } from "leasehold-lock";
+import { connected, startRedis } from "./support.mjs";
+
+const { url } = await startRedis();
+const locks = await connected(connect(url));
+const clients = { ioredis: new Redis(url), redis: await createClient({ url }).connect() };
+
+// The server may be stopped first.
+for (const client of Object.values(clients)) client.on("error", () => {});
+after(() => {
+  clients.ioredis.disconnect();
+  clients.redis.destroy();
+});
+
+for (const [name, client] of Object.entries(clients)) {
+  test(`with ${name}, a read shuts out older holders`, async () => {
+    const older = await locks.using(name, (lock) => lock.fenceValue(client, name));
+    const newer = await locks.using(name, (lock) => lock.fenceValue(client, name));
+    assert.equal(await older.get(), null);
+    await older.set(1);
+
+    assert.equal(await newer.get(), "1");
+
+    await assert.rejects(older.set(0), { name: "LostError", reason: "stale", lock: name });
+    await assert.rejects(older.get(), { reason: "stale" });
+    await assert.rejects(newer.set(undefined), { name: "InvalidRequestError" });
+    assert.equal(await client.get(name), "1");
+  });
+}
+
+test("only a holder of all permits can fence, also after a resume", async () => {
+  const downgraded = await locks.writeLock("downgraded").acquire();
+  await downgraded.downgrade();
+
+  for (const [lock, canFence] of [
+    [await locks.writeLock("writer").acquire(), true],
+    [await locks.semaphore("all", 3, { permits: 3 }).acquire(), true],
+    [await locks.semaphore("some", 3, { permits: 2 }).acquire(), false],
+    [await locks.readLock("reader").acquire(), false],
+    [downgraded, false],
+  ]) {
+    const resumed = await locks.resume(await lock.detach(600_000));
+
+    for (const each of [lock, resumed]) {
+      const read = () => each.fenceValue(clients.ioredis, each.name).get();
+      if (canFence) assert.equal(await read(), null);
+      else assert.throws(read, /cannot fence/);
+    }
+    await resumed.release();
+  }
+});
+
+test("a value uses the token of the lock that is named", async () => {
+  await locks.using(["a", "b"], async (lock) => {
+    assert.throws(() => lock.fenceValue(clients.ioredis, "value"), /name the lock/);
+
+    await lock.fenceValue(clients.ioredis, "value", "b").set(1);
+
+    const [token] = (await clients.ioredis.get("value:fence")).split(" ");
+    assert.equal(BigInt(token), lock.tokens.b);
+  });
+});

@@ -1,0 +1,34 @@
+// Checks how `fence` rejects connections that it cannot protect. It runs on the sale's databases.
+
+import assert from "node:assert/strict";
+import { connect, FENCE_TABLE } from "leasehold-lock";
+import mysql from "mysql2";
+import pg from "pg";
+
+const lock = await connect("memory:").acquire("a");
+const rejects = (connection, message) =>
+  assert.rejects(lock.fence(connection), { name: "InvalidRequestError", message });
+
+const pool = new pg.Pool({ connectionString: process.env.POSTGRES_URL });
+const mysqlPool = mysql.createPool(process.env.MARIADB_URL);
+for (const wrong of [pool, mysqlPool, mysqlPool.promise(), undefined]) await rejects(wrong, /pool/);
+
+const withCallbacks = mysql.createConnection(process.env.MARIADB_URL);
+for (const [connection, table] of [
+  [await pool.connect(), FENCE_TABLE.postgres],
+  [await mysqlPool.promise().getConnection(), FENCE_TABLE.mysql],
+  [withCallbacks, FENCE_TABLE.mysql],
+]) {
+  const database = connection.promise?.() ?? connection;
+  await database.query("DROP TABLE leasehold_fence");
+  await rejects(connection, /FENCE_TABLE/);
+
+  await database.query(table);
+  await rejects(connection, /begin one first/);
+
+  await database.query("BEGIN");
+  await lock.fence(connection);
+  await database.query("COMMIT");
+}
+
+process.exit();
