@@ -112,6 +112,7 @@ func (c *Client) resume(ctx context.Context, ticket string) (*Hold, error) {
 	c.noteStoreAnswer(reply)
 	hold.mu.Lock()
 	hold.name, hold.ttl, hold.minHold = reply.Name, fromMillis(reply.TTLMillis), fromMillis(reply.MinHoldMillis)
+	hold.share = shareOf(reply.Permits, reply.Shared)
 	hold.mu.Unlock()
 	if hold, err := a.accept(ctx, hold, sent, reply); hold != nil || err != nil {
 		return hold, err

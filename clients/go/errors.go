@@ -13,6 +13,9 @@ var (
 	ErrBusy = errors.New("leasehold: the lock is busy")
 	// ErrLost means that the lock is no longer certain to be held. [LostError] has the reason.
 	ErrLost = errors.New("leasehold: the lock is lost")
+	// ErrStale means that a fence rejected the hold, since a newer holder has written. Such an error
+	// also matches ErrLost.
+	ErrStale = errors.New("leasehold: a newer holder has written")
 	// ErrUnavailable means that the store or the agent does not answer.
 	ErrUnavailable = errors.New("leasehold: the store or the agent is unavailable")
 	// ErrInvalid means that a name, an option or the URL is wrong.
@@ -36,6 +39,7 @@ const (
 	ReasonStopped  Reason = "stopped"  // This process was stopped for longer than the TTL.
 	ReasonAgent    Reason = "agent"    // The agent exited.
 	ReasonReleased Reason = "released" // The hold was used after its release.
+	ReasonStale    Reason = "stale"    // A fence rejected the hold.
 	ReasonOther    Reason = "other"    // An old agent gave no reason.
 )
 
@@ -55,6 +59,9 @@ func (e *LostError) Error() string {
 
 // Unwrap returns [ErrLost].
 func (e *LostError) Unwrap() error { return ErrLost }
+
+// Is reports whether target is [ErrStale] and a fence has rejected the hold.
+func (e *LostError) Is(target error) bool { return target == ErrStale && e.Reason == ReasonStale }
 
 // A kindError matches its kind without repeating the kind's text.
 type kindError struct {

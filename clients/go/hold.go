@@ -34,6 +34,7 @@ type Hold struct {
 
 	mu                        sync.Mutex
 	state                     state
+	share                     share
 	loss                      *LostError
 	report                    *report // nil without a listener; constant once the caller has the hold
 	deadline, checkAt, maxEnd time.Duration
@@ -56,6 +57,9 @@ func newHold(ctx context.Context, client *Client, conn *connection, asked *reque
 	if asked.MinHold != nil {
 		h.minHold = fromMillis(*asked.MinHold)
 	}
+	permits, _ := asked.Permits.([]int)
+	h.share = shareOf(permits, asked.Shared)
+
 	h.ctx = h.newContext(context.WithoutCancel(ctx))
 	h.userCtx = &h.ctx
 	conn.remember(h)
@@ -155,7 +159,13 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 // Downgrade turns a write lock into a read lock, or keeps one permit of a semaphore, without letting
 // a writer in between.
 func (h *Hold) Downgrade(ctx context.Context) error {
-	return h.whileHeld(ctx, func(ctx context.Context) error { return h.change(ctx, aboutHold("downgrade", h.id, "")) })
+	return h.whileHeld(ctx, func(ctx context.Context) error {
+		h.mu.Lock()
+		h.share.permits = 1 // also if the response does not arrive
+		h.mu.Unlock()
+
+		return h.change(ctx, aboutHold("downgrade", h.id, ""))
+	})
 }
 
 // SetMinHold replaces the value of [WithMinHold], counted from now.

@@ -1,0 +1,140 @@
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// These statements create the table leasehold_fence. Run one once, or put it into a migration.
+const (
+	PostgresFenceTable = `CREATE TABLE IF NOT EXISTS leasehold_fence (
+  resource text PRIMARY KEY,
+  token bigint NOT NULL,
+  claim text NOT NULL,
+  CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
+)`
+
+	MySQLFenceTable = `CREATE TABLE IF NOT EXISTS leasehold_fence (
+  resource varbinary(512) PRIMARY KEY,
+  token bigint NOT NULL,
+  claim char(32) NOT NULL,
+  CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
+) ENGINE=InnoDB`
+)
+
+// A test compares these statements with those of the Rust library.
+const (
+	postgresWrite = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
+ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
+  WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
+  ELSE 0 END`
+
+	mysqlWrite = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
+ON DUPLICATE KEY UPDATE
+  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
+  claim = VALUES(claim)`
+)
+
+// A Tx is a transaction of [database/sql], or of a library that wraps it.
+type Tx interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	// Commit is never called. It keeps a pool from being passed by mistake.
+	Commit() error
+}
+
+// A PgxTx is a transaction of pgx.
+type PgxTx[Result any] interface {
+	Exec(ctx context.Context, query string, args ...any) (Result, error)
+	// Commit is never called. It keeps a pool from being passed by mistake.
+	Commit(ctx context.Context) error
+}
+
+// FencePostgres makes a PostgreSQL transaction safe from stale holders. Call it before the
+// transaction's first read. It runs one statement for each lock of the hold.
+//
+// If a newer holder has written, the error matches [ErrStale], and you must roll back. Otherwise
+// newer holders wait until the transaction ends. A reader, or a holder of only some permits, gets
+// [ErrInvalid].
+func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
+	return fenceTransaction(ctx, h, tx.ExecContext, postgresWrite)
+}
+
+// FenceMySQL is [Hold.FencePostgres] for MySQL 8.0.16 or newer, and MariaDB.
+func (h *Hold) FenceMySQL(ctx context.Context, tx Tx) error {
+	return fenceTransaction(ctx, h, tx.ExecContext, mysqlWrite)
+}
+
+// FencePgx is [Hold.FencePostgres] for a pgx.Tx.
+func FencePgx[Result any](ctx context.Context, hold *Hold, tx PgxTx[Result]) error {
+	return fenceTransaction(ctx, hold, tx.Exec, postgresWrite)
+}
+
+type execFunc[Result any] func(ctx context.Context, query string, args ...any) (Result, error)
+
+func fenceTransaction[Result any](ctx context.Context, h *Hold, exec execFunc[Result], statement string) error {
+	if err := h.requireExclusive(); err != nil {
+		return err
+	}
+
+	// All languages use this order, so that transactions cannot deadlock.
+	tokens := h.Tokens()
+	for _, name := range slices.Sorted(maps.Keys(tokens)) {
+		if _, err := exec(ctx, statement, name, int64(tokens[name]), h.claimOf(name)); err != nil {
+			return explainFenceError(name, err)
+		}
+	}
+	return nil
+}
+
+// claimOf falls back on the first claim of a set, since an agent before 0.3.0 sends no others.
+func (h *Hold) claimOf(name string) string {
+	return cmp.Or(h.grant.Claims[name], h.Claim())
+}
+
+func (h *Hold) requireExclusive() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	if h.share.permits < h.share.capacity {
+		return errorf(ErrInvalid, "a reader of %q, or a holder of only some of its permits, cannot fence", h.name)
+	}
+	return nil
+}
+
+// A share is the part of a lock that a hold has.
+type share struct{ permits, capacity int }
+
+// readWriteCapacity is the number of permits of a read-write lock. A writer has them all.
+const readWriteCapacity = 1 << 16
+
+func shareOf(permits []int, shared *bool) share {
+	switch {
+	case len(permits) == 2:
+		return share{permits: permits[0], capacity: permits[1]}
+	case shared == nil:
+		return share{permits: 1, capacity: 1}
+	case *shared:
+		return share{permits: 1, capacity: readWriteCapacity}
+	}
+	return share{permits: readWriteCapacity, capacity: readWriteCapacity}
+}
+
+// explainFenceError has to read the message, since the drivers have no error type in common.
+func explainFenceError(name string, err error) error {
+	mentions := func(text string) bool { return strings.Contains(err.Error(), text) }
+
+	switch {
+	case mentions("a_newer_holder_has_written") || mentions("STALE a newer holder"):
+		why := `a newer holder has written. If every holder fails like this, see "Resetting fences" in the fencing guide`
+		return &LostError{name, ReasonStale, why}
+	case mentions("42P01") || mentions("42S02"):
+		remedy := errorf(ErrInvalid, "create the table leasehold_fence with PostgresFenceTable or MySQLFenceTable")
+		return fmt.Errorf("%w: %w", remedy, err)
+	}
+	return err
+}

@@ -1,0 +1,51 @@
+package leasehold_test
+
+// Which holds can fence. The sale tries the databases.
+
+import (
+	"context"
+	"strconv"
+	"testing"
+	"time"
+
+	leasehold "github.com/OWNER/leasehold/clients/go"
+)
+
+func echoToken(_ context.Context, _ string, _ []string, args ...any) (string, error) {
+	return args[0].(string), nil
+}
+
+func TestOnlyAHolderOfAllPermitsCanFence(t *testing.T) {
+	ctx, client, worker := twoClients(t)
+	downgraded := must(client.WriteLock(ctx, "downgraded"))
+	wantError(t, downgraded.Downgrade(ctx), nil)
+
+	for hold, want := range map[*leasehold.Hold]error{
+		must(client.Lock(ctx, "mutex")):                                  nil,
+		must(client.WriteLock(ctx, "writer")):                            nil,
+		must(client.Semaphore(ctx, "all", 3, leasehold.WithPermits(3))):  nil,
+		must(client.Semaphore(ctx, "some", 3, leasehold.WithPermits(2))): leasehold.ErrInvalid,
+		must(client.ReadLock(ctx, "reader")):                             leasehold.ErrInvalid,
+		downgraded:                                                       leasehold.ErrInvalid,
+	} {
+		t.Run(hold.Name(), func(t *testing.T) {
+			wantError(t, hold.FenceValue(echoToken, "stock").Set(ctx, 1), want)
+
+			resumed := must(worker.Resume(ctx, must(hold.Detach(ctx, time.Hour))))
+			wantError(t, resumed.FenceValue(echoToken, "stock").Set(ctx, 1), want)
+		})
+	}
+}
+
+func TestAValueUsesTheTokenOfTheLockThatIsNamed(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+	hold := must(client.LockAll(ctx, []string{"a", "b"}))
+	value := hold.FenceValue(echoToken, "stock")
+
+	wantError(t, errorOf(value.Get(ctx)), leasehold.ErrInvalid)
+	wantError(t, errorOf(value.ForLock("c").Get(ctx)), leasehold.ErrInvalid)
+
+	if got, want := must(value.ForLock("b").Get(ctx)), strconv.FormatUint(hold.Tokens()["b"], 10); got != want {
+		t.Errorf("got the token %s, want %s", got, want)
+	}
+}
