@@ -35,7 +35,7 @@ ON DUPLICATE KEY UPDATE
 VALUES(token), 0),
   claim = VALUES(claim)"""
 
-REDIS_WRITE = """\
+_REDIS_CHECK = """\
 local token, newest, claim = ARGV[1], \
 string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) (%x+)$')
 if newest then
@@ -46,7 +46,11 @@ if newest then
   end
 end
 redis.call('SET', KEYS[2], token .. ' ' .. ARGV[2])
-return redis.call('SET', KEYS[1], ARGV[3])"""
+"""
+
+REDIS_READ = _REDIS_CHECK + "return redis.call('GET', KEYS[1])"
+
+REDIS_WRITE = _REDIS_CHECK + "return redis.call('SET', KEYS[1], ARGV[3])"
 
 _PLACEHOLDERS: Mapping[str, str | None] = {
     "format": "%s",
@@ -77,7 +81,7 @@ class Fence:
     def sql(self, resource: str, paramstyle: str = "format") -> SqlFence:
         """Return the statement for rows in PostgreSQL or SQLite.
 
-        `resource` names what you write to, such as `order:123`. Run the statement first in the
+        `resource` names what you write to, best by the name of its lock. Run it first in the
         transaction that writes: it fails if a newer holder has written. `paramstyle` is that of the
         driver, as in `sqlite3.paramstyle`; for asyncpg, `numeric_dollar`.
         """
@@ -97,6 +101,13 @@ class Fence:
         a key beside it, `KEY:fence`; in a Cluster, give the key a tag, as in `{stock:7}`.
         """
         return REDIS_WRITE, 2, key, f"{key}:fence", str(self.token), self.claim, value
+
+    def redis_read(self, key: str) -> tuple[Any, ...]:
+        """Return the arguments of `eval` of redis-py that get a value, and shut out older holders.
+
+        After a plain `GET`, an older holder could still set the value. It fails as `redis` does.
+        """
+        return REDIS_READ, 2, key, f"{key}:fence", str(self.token), self.claim
 
     def __str__(self) -> str:
         return f"{self.token}-{self.claim}"

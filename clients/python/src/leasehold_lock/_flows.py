@@ -140,6 +140,7 @@ class Acquisition:
         request = self._request
         limit = request.get("wait_ms", inf) / 1000 + protocol.ANSWER_LIMIT
         hold = Hold(self._name, self._pool, connection, limit)
+        hold.terms = request
         if "min_hold_ms" in request:
             hold.min_hold = request["min_hold_ms"] / 1000
         if "ttl_ms" in request:

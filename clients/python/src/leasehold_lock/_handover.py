@@ -86,6 +86,7 @@ class Resumption(Acquisition):
                 error.reason = "store"
             raise error
         self._is_grant(answer)
+        hold.terms = answer
         hold.name = ", ".join(answer.get("names", [answer["name"]]))
         hold.ttl, hold.min_hold = answer["ttl_ms"] / 1000, answer["min_hold_ms"] / 1000
         hold.cools_until = now() + hold.min_hold

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import lru_cache
 from typing import ParamSpec, TypeVar
 
 from . import _handover as handover
 from . import _protocol as protocol
 from ._connection import Call
-from ._errors import Lost
+from ._errors import InvalidRequest, Lost
 from ._fence import Fence
 from ._hold import Hold
 from ._lease import LOST
@@ -20,6 +21,8 @@ from ._threads import Flow, run
 Callback = TypeVar("Callback", bound=OnLost)
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_CANNOT_FENCE = "a reader of {!r}, or a holder of only some of its permits, cannot fence"
 
 
 class BaseHeld:
@@ -51,8 +54,25 @@ class BaseHeld:
         """Return the token and the claim in one value; of several locks, those of the first name.
 
         What you write to compares it in one call, and refuses a holder whose successor has written.
+        A reader, or a holder of only some permits, cannot fence, and gets a warning in the log.
         """
+        if not self._hold.is_exclusive():
+            _warn_once(_CANNOT_FENCE.format(self.name))
+
         return Fence(self.token, self.claim)
+
+    def fences(self) -> dict[str, Fence]:
+        """Return the fence of each lock by its name, in the order that all languages fence in.
+
+        Raise `InvalidRequest` for a reader, or a holder of only some permits.
+        """
+        if not self._hold.is_exclusive():
+            raise InvalidRequest(_CANNOT_FENCE.format(self.name))
+
+        tokens = self.tokens or {self.name: self.token}
+        # An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
+        claims = self._hold.grant_message.get("claims", {})
+        return {name: Fence(tokens[name], claims.get(name, self.claim)) for name in sorted(tokens)}
 
     def _check(self, min_left: Duration) -> Flow[None]:
         is_past = isinstance(min_left, int | float) and min_left <= 0
@@ -189,6 +209,11 @@ class AsyncHeld(BaseHeld):
         if self._hold.state is LOST:
             self._hold.informed += (id(asyncio.current_task()),)
         return error
+
+
+@lru_cache
+def _warn_once(message: str) -> None:
+    protocol.log.warning("%s", message)
 
 
 def release(hold: Hold) -> None:

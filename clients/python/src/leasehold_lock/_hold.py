@@ -33,6 +33,8 @@ class Hold(Lease):
     """A request for a lock, and the hold that it becomes. Threads and tasks share this code."""
 
     grant_message: Message
+    terms: Message
+    """The `acquire`, or the response to the `resume`. Both have the kind of the lock."""
     ttl = 30.0
     min_hold = 0.0
     cools_until = 0.0
@@ -84,6 +86,14 @@ class Hold(Lease):
         if self.loop and self.loop.is_closed():
             self.report_loss("loop", "the event loop of its block was closed")
         return self.state is HELD
+
+    def is_exclusive(self) -> bool:
+        """Return whether it has all permits of its lock."""
+        if "shared" in self.terms:
+            return not self.terms["shared"] and not self.is_downgraded
+
+        permits, capacity = self.terms.get("permits", (1, 1))
+        return bool(capacity == (1 if self.is_downgraded else permits))
 
     def error(self) -> Lost:
         """Return the error that says why the lock is not held."""
