@@ -15,7 +15,7 @@ async def pay(order: int) -> dict[str, int]:
     """Pay an order. If the lock is lost, the request is cancelled, and answers with an error."""
     try:
         async with locks.lock(f"order:{order}:pay", timeout=2) as held:
-            # UPDATE orders SET paid = true, token = $1 WHERE id = $2 AND token <= $1
+            # Run the statement of held.fence().sql(held.name) first in your transaction.
             return {"order": order, "token": held.token}
     except leasehold_lock.Busy as error:
         raise HTTPException(409, "the order is being paid") from error

@@ -9,9 +9,12 @@ from pathlib import Path
 import pytest
 import redis
 
+from conftest import KINDS
 from leasehold_lock import Fence, InvalidRequest, Locks, _fence
 
-RUST = Path(__file__).parents[3] / "crates/leasehold/src/fence"
+ROOT = Path(__file__).parents[3]
+RUST = ROOT / "crates/leasehold/src/fence"
+GUIDE = "docs/guides/fencing.md"
 
 
 @pytest.fixture
@@ -53,6 +56,53 @@ def test_a_value_in_redis_refuses_a_late_holder(
         assert client.get(f"{name}:stock") == b"2"
 
 
+def test_a_fenced_read_shuts_out_an_older_reader(
+    url: str, name: str, fences: tuple[Fence, Fence]
+) -> None:
+    late, newest = fences
+    with redis.Redis.from_url(url) as client:
+        client.set(name, 1)
+
+        assert [client.eval(*fence.redis_read(name)) for fence in fences] == [b"1", b"1"]
+
+        with pytest.raises(redis.ResponseError, match="STALE"):
+            client.eval(*late.redis(name, 0))
+        client.eval(*newest.redis(name, 0))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_exclusive_holder_fences_without_a_warning(
+    locks: Locks, name: str, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with KINDS[kind](locks, name) as held, locks.resume(held.detach(600)) as resumed:
+        assert held.fences()[name] == held.fence()
+        assert resumed.fences() == held.fences()
+
+    assert "cannot fence" not in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["reader", "permit", "downgraded"])
+def test_a_shared_holder_cannot_fence(
+    locks: Locks, name: str, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    kinds = {
+        "reader": locks.read_lock(name),
+        "permit": locks.semaphore(name, 2),
+        "downgraded": locks.write_lock(name),
+    }
+    with kinds[kind] as held:
+        if kind == "downgraded":
+            held.downgrade()
+
+        with locks.resume(held.detach(600)) as resumed:
+            for each in (held, resumed):
+                assert each.fence().token == held.token
+                with pytest.raises(InvalidRequest, match="cannot fence"):
+                    each.fences()
+
+    assert caplog.text.count("cannot fence") == 1
+
+
 def test_a_fence_travels_as_text(fences: tuple[Fence, Fence]) -> None:
     for fence in fences:
         assert Fence.parse(str(fence)) == fence
@@ -78,8 +128,60 @@ def test_drivers_get_the_parameters_in_their_style() -> None:
         ("mysql_table.sql", _fence.MYSQL_TABLE),
         ("mysql_write.sql", Fence(7, "").mysql("a", "qmark").sql),
         ("write.lua", _fence.REDIS_WRITE),
+        ("read.lua", _fence.REDIS_READ),
     ],
 )
 def test_holders_in_rust_and_python_use_the_same_statements(file: str, text: str) -> None:
     lines = (RUST / file).read_text().splitlines()
     assert text.splitlines() == [line for line in lines if not re.match("--", line)]
+
+
+def squeeze(code: str) -> str:
+    """Remove the layout, and the differences between placeholders."""
+    return re.sub(r"\$\d|:'\w+'", "?", "".join(code.split()))
+
+
+def read_all(*patterns: str) -> str:
+    return squeeze("".join(file.read_text() for each in patterns for file in ROOT.glob(each)))
+
+
+@pytest.mark.parametrize(
+    "sources",
+    [
+        "clients/java/core/src/main/*/dev/leasehold/*",
+        "clients/node/src/fence.ts",
+        "clients/go/fence*.go",
+    ],
+)
+def test_the_other_languages_use_the_same_statements(sources: str) -> None:
+    code = read_all(sources)
+    statements = [_fence.TABLE, _fence.WRITE, _fence.MYSQL_TABLE, _fence.MYSQL_WRITE]
+
+    # The scripts share all but their last line.
+    for script in (_fence.REDIS_READ, _fence.REDIS_WRITE):
+        statements += script.rsplit("\n", 1)
+
+    assert [each for each in statements if squeeze(each) not in code] == []
+
+
+def test_the_guide_has_the_same_statements() -> None:
+    for statement in (_fence.TABLE, _fence.WRITE, _fence.MYSQL_TABLE):
+        assert squeeze(statement) in read_all(GUIDE)
+
+
+def test_the_code_of_the_guide_is_what_the_tests_run() -> None:
+    tested = read_all(
+        "crates/leasehold-bench/examples/buyer/guide.rs",
+        "clients/python/tests/sale/guide.py",
+        "clients/java/spring-tests/boot-3/src/test/java/bank/*",
+        "clients/java/spring-tests/boot-4/src/test/java/sale/Guide.java",
+        "clients/node/test/sale/guide.mjs",
+        "clients/go/dev/buyer/guide.go",
+    )
+    pattern = r"```(?:java|python|js|go|rust,no_run)\n(.*?)```"
+    blocks = re.findall(pattern, (ROOT / GUIDE).read_text(), re.DOTALL)
+    blocks += re.findall(r"```java\n(@Locked.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+
+    without_imports = [re.sub(r"(?m)^use .*", "", block) for block in blocks]
+    assert len(blocks) >= 15
+    assert [block for block in without_imports if squeeze(block) not in tested] == []

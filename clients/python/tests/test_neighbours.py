@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import subprocess
 import tempfile
@@ -16,8 +15,8 @@ import pytest
 
 import leasehold_lock
 from check import wait_until
-from conformance.ports import free_port
 from conftest import LIMIT, SHORT_TTL, Start, redis_server, skip_unless_permitted
+from databases import postgres_server
 from leasehold_lock import Locks, Unavailable
 from leasehold_lock._program import find_program
 
@@ -53,35 +52,9 @@ def start_agent(folder: Path) -> Iterator[StartAgent]:
 
 
 @pytest.fixture
-def postgres(folder: Path) -> Iterator[str]:
-    """Start a PostgreSQL server."""
-    installed = list(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
-    if not installed:
-        pytest.skip("PostgreSQL is not installed")
-
-    programs = max(installed).parent
-    user = "postgres" if os.geteuid() == 0 else None
-    if user:
-        shutil.chown(folder, user)
-
-    port = str(free_port())
-    data = ["-D", str(folder / "data")]
-    make = [f"{programs}/initdb", "-A", "trust", "-N", "-U", "postgres", *data]
-    subprocess.run(make, user=user, cwd=folder, check=True, stdout=subprocess.DEVNULL)
-    serve = [f"{programs}/postgres", *data, "-p", port, "-h", "127.0.0.1", "-k", str(folder)]
-    server = subprocess.Popen(serve, user=user, cwd=folder, stderr=subprocess.DEVNULL)
-
-    def look() -> None:
-        ready = [f"{programs}/pg_isready", "-q", "-h", "127.0.0.1", "-p", port]
-        if subprocess.run(ready).returncode:
-            raise ConnectionError
-
-    try:
-        wait_until(look)
-        yield f"postgres://postgres@127.0.0.1:{port}/postgres"
-    finally:
-        server.send_signal(signal.SIGQUIT)
-        server.wait()
+def postgres() -> Iterator[str]:
+    with postgres_server() as url:
+        yield url
 
 
 def test_the_database_serves_once_redis_has_died(postgres: str, tmp_path: Path, name: str) -> None:

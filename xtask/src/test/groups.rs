@@ -98,8 +98,9 @@ const EXCLUSIVE: [&str; 8] = [
 /// These groups run many copies of each test concurrently, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
 
-const SLOWEST: [&str; 12] = [
+const SLOWEST: [&str; 13] = [
     "java",
+    "python/sale",
     "page",
     "conformance",
     "python/check",

@@ -84,6 +84,7 @@ pub fn of_python_file(name: &str) -> Needs {
         "backends" => &[Redis, Prometheus, Jaeger],
         "credentials" => &[Redis, Openssl],
         "languages" => &[Redis, Maven, Node, Go],
+        "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
         _ => &[Redis],
     };
     let for_some_tests: &[Tool] = match name {

@@ -1,0 +1,100 @@
+"""The SQL servers of the tests."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import psycopg
+import pymysql
+import pytest
+
+from check import wait_until
+from conformance.ports import free_port
+
+
+def connect(url: str) -> Any:
+    """Return a DB-API connection in autocommit mode."""
+    server = urlsplit(url)
+    assert server.port
+
+    try:
+        if server.scheme == "postgres":
+            return psycopg.connect(url, autocommit=True)
+        return pymysql.connect(
+            host=server.hostname,
+            port=server.port,
+            user=server.username,
+            database=server.path[1:],
+            autocommit=True,
+        )
+    except (psycopg.OperationalError, pymysql.OperationalError) as error:
+        raise ConnectionError(url) from error
+
+
+@contextmanager
+def postgres_server() -> Iterator[str]:
+    """Start a PostgreSQL server, and return its URL."""
+    installed = list(Path("/usr/lib/postgresql").glob("*/bin"))
+    if not installed:
+        pytest.skip("PostgreSQL is not installed")
+
+    programs, port = max(installed), free_port()
+    url = f"postgres://postgres@127.0.0.1:{port}/postgres"
+    user = "postgres" if os.geteuid() == 0 else None
+
+    with tempfile.TemporaryDirectory() as folder:
+        if user:
+            shutil.chown(folder, user)
+        install = [
+            f"{programs}/initdb",
+            "-A",
+            "trust",
+            "-N",
+            "-E",
+            "UTF8",
+            "-U",
+            "postgres",
+            "data",
+        ]
+        subprocess.run(install, user=user, cwd=folder, check=True, stdout=subprocess.DEVNULL)
+
+        address = ["-p", str(port), "-h", "127.0.0.1", "-k", folder]
+        serve = [f"{programs}/postgres", "-D", "data", "-F", *address]
+        server = subprocess.Popen(serve, user=user, cwd=folder, stderr=subprocess.DEVNULL)
+        yield from _serve(server, url)
+
+
+@contextmanager
+def mariadb_server() -> Iterator[str]:
+    """Start a MariaDB server, and return the URL of an empty database."""
+    port = free_port()
+
+    with tempfile.TemporaryDirectory() as folder:
+        options = ["--no-defaults", f"--datadir={folder}/data", f"--tmpdir={folder}"]
+        options += ["--innodb-log-file-size=16M", "--innodb-flush-log-at-trx-commit=0"]
+        if os.geteuid() == 0:
+            options.append("--user=root")
+        install = ["mariadb-install-db", *options, "--auth-root-authentication-method=normal"]
+        subprocess.run(install, check=True, stdout=subprocess.DEVNULL)
+
+        serve = ["mariadbd", *options, "--socket=s", "--bind-address=127.0.0.1", f"--port={port}"]
+        server = subprocess.Popen(serve, stderr=subprocess.DEVNULL)
+        yield from _serve(server, f"mysql://root@127.0.0.1:{port}/test")
+
+
+def _serve(server: subprocess.Popen[bytes], url: str) -> Iterator[str]:
+    try:
+        wait_until(lambda: connect(url).close())
+        yield url
+    finally:
+        server.send_signal(signal.SIGQUIT)
+        server.wait()

@@ -1,0 +1,1 @@
+"""A sale by buyers in five languages, while their lock fails."""
