@@ -1,7 +1,7 @@
 // Makes a database or a Redis value reject stale holders. A test compares the statements with Rust's.
 
 import { InvalidRequestError, LostError } from "./errors.js";
-import { invalid } from "./options.js";
+import { invalid, text } from "./options.js";
 
 /** The statements that create the table `leasehold_fence`. Run one once, or put it in a migration. */
 export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
@@ -123,7 +123,9 @@ function statementFor(connection: SqlConnection): (values: string[]) => Promise<
 
 /** @internal */
 export function fencedValue(client: RedisClient, key: string, fence: Fence): FencedValue {
-  const keys = [key, `${key}:fence`];
+  if (!("eval" in Object(client))) throw invalid("the client", "one of ioredis or redis", client);
+
+  const keys = [text("the key", key), `${key}:fence`];
   const redis = client as unknown as { eval(...args: unknown[]): Promise<string | null> };
   const isIoredis = "defineCommand" in client;
 

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.fail;
 
 import dev.leasehold.Fence;
 import dev.leasehold.FenceTable;
+import dev.leasehold.LockLostException;
 import dev.leasehold.spring.Locked;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -18,6 +19,8 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.context.annotation.Bean;
+import org.springframework.core.io.ClassPathResource;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
@@ -61,6 +64,48 @@ class FenceSetupTest {
     }
     try (App app = App.start(BEANS, database)) {
       assertThat(app.bean(JdbcTemplate.class).queryForList("show tables")).hasSize(1);
+    }
+  }
+
+  /** Like Flyway, it rejects a schema that has tables. Spring Boot runs it before a template. */
+  static class Migration {
+    @Bean
+    JdbcTemplate migrated(DataSource pool) {
+      JdbcTemplate sql = new JdbcTemplate(pool);
+      assertThat(sql.queryForList("show tables")).isEmpty();
+
+      new ResourceDatabasePopulator(new ClassPathResource("dev/leasehold/schema-mysql.sql"))
+          .execute(pool);
+      return sql;
+    }
+  }
+
+  @Test
+  void aLazyMigrationForMysqlRunsFirstAndWorksOnH2() throws Exception {
+    List<Class<?>> beans = List.of(Pool.class, Scopes.class, Migration.class);
+    String database = "database=" + Database.H2.create() + ";MODE=MySQL";
+
+    try (App app = App.start(beans, database, "spring.main.lazy-initialization=true")) {
+      JdbcTemplate sql = app.context().getBean("migrated", JdbcTemplate.class);
+      app.bean(Scopes.class).fenced(() -> {});
+
+      sql.update("update leasehold_fence set token = ?", Long.MAX_VALUE);
+
+      assertCallFails(app).isInstanceOf(LockLostException.class);
+    }
+  }
+
+  @Test
+  void aFenceInTheMiddleOfATransactionWarns() throws Exception {
+    try (App app = Pool.start(Database.H2.create(), "memory:", Scopes.class)) {
+      Scopes scopes = app.bean(Scopes.class);
+      scopes.fenced(() -> scopes.fenced(() -> {}));
+      scopes.unfenced(() -> scopes.fencedInNewTransaction(() -> {}));
+      assertThat(app.warnings()).isEmpty();
+
+      scopes.unfenced(() -> scopes.fenced(() -> {}));
+
+      assertThat(app.warnings()).singleElement().asString().contains("fence that caller");
     }
   }
 

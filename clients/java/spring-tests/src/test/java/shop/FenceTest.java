@@ -185,7 +185,7 @@ class FenceTest {
         () -> scopes.fencedInNewTransaction(this::payAndLoseTheLockAfterTheCommit));
 
     assertThat(payments()).isEqualTo(2);
-    assertThat(app.warnings()).hasSize(2).allMatch(it -> it.contains("the fence has protected"));
+    assertThat(app.warnings()).hasSize(2).allMatch(it -> it.contains("since it is fenced"));
     assertThat(losses.await(1, TimeUnit.MINUTES)).isTrue();
   }
 
@@ -241,6 +241,16 @@ class FenceTest {
 
     assertThat(payments()).isEqualTo(2);
     assertThat(statements).hasValue(2);
+  }
+
+  @Test
+  void aNewTransactionReleasesItsLockBeforeTheCallersEnds() {
+    scopes.inTransaction(
+        () -> {
+          scopes.fencedInNewTransaction(this::pay);
+
+          assertThat(App.isHeld(app.bean(Leasehold.class), "a")).isFalse();
+        });
   }
 
   @Test

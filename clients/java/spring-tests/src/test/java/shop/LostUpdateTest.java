@@ -27,11 +27,13 @@ import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Primary;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Two hosts hold one lock, since Redis has lost it. Each deposits by reading and then writing. */
 class LostUpdateTest {
@@ -133,6 +135,27 @@ class LostUpdateTest {
   void bothDepositsCountWithTheDriverOfMysql() throws Exception {
     assertBothDepositsCount(
         Database.MARIADB.create().replace("mariadb:", "mysql:"), WithJdbc.class);
+  }
+
+  @Test
+  void entitiesFromEarlierInTheRequestCauseAWarning() throws Exception {
+    try (App app = Pool.start(Database.H2.create(), "memory:", WithJpa.class)) {
+      app.bean(JdbcTemplate.class).execute("create table account as select 1 as id, 0 as balance");
+      EntityManagerFactory factory = app.bean(EntityManagerFactory.class);
+
+      // This is what open-in-view does for each request.
+      try (EntityManager entities = factory.createEntityManager()) {
+        TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
+
+        app.bean(Accounts.class).deposit(() -> {});
+        assertThat(app.warnings()).isEmpty();
+
+        app.bean(Accounts.class).deposit(() -> {});
+        assertThat(app.warnings()).singleElement().asString().contains("open-in-view=false");
+      } finally {
+        TransactionSynchronizationManager.unbindResource(factory);
+      }
+    }
   }
 
   private static void assertBothDepositsCount(String url, Class<?> bean) throws Exception {

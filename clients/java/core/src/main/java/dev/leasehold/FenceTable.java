@@ -107,7 +107,8 @@ public final class FenceTable {
     InvalidRequestException missing =
         new InvalidRequestException(
             ("the table leasehold_fence is missing: add classpath:%s to your migrations, call"
-                    + " FenceTable.create, or in Spring set leasehold.fence.initialize-schema=always")
+                    + " FenceTable.create, or for Spring's primary data source set"
+                    + " leasehold.fence.initialize-schema=always")
                 .formatted(dialect.schemaFile()));
 
     missing.initCause(cause);

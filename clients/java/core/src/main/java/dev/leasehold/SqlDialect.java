@@ -26,11 +26,12 @@ enum SqlDialect {
         token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
         claim = VALUES(claim)
       """),
+  /** With the cast, it also works on the table of MySQL's migration. */
   H2(
       """
       MERGE INTO leasehold_fence AS newest
       USING (VALUES (CAST(? AS varchar), CAST(? AS bigint), CAST(? AS varchar))) AS writer (resource, token, claim)
-      ON newest.resource = writer.resource
+      ON CAST(newest.resource AS varchar) = writer.resource
       WHEN NOT MATCHED THEN INSERT (resource, token, claim) VALUES (writer.resource, writer.token, writer.claim)
       WHEN MATCHED THEN UPDATE SET claim = writer.claim, token = CASE
         WHEN newest.token < writer.token OR (newest.token = writer.token AND newest.claim = writer.claim) THEN writer.token

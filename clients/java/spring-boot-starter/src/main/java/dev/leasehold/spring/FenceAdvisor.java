@@ -6,7 +6,6 @@ import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
-import org.springframework.core.annotation.MergedAnnotation;
 
 /**
  * Runs the fence statements of a {@link Locked} method. {@link AdvisorOrder} puts it right inside
@@ -25,15 +24,14 @@ final class FenceAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
   @Override
   public boolean matches(Method method, Class<?> targetClass) {
-    MergedAnnotation<Locked> locked =
-        LockedMethod.annotations(LockedAdvisor.implementation(method, targetClass))
-            .get(Locked.class);
-
-    return locked.isPresent() && locked.getBoolean("fence");
+    return LockedMethod.isFenced(LockedAdvisor.implementation(method, targetClass));
   }
 
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
-    LockedTransaction.fence(call.getMethod(), CurrentLock.hold());
+    LockedTransaction.fence(call.getMethod(), CurrentLock.hold(), lock.findings());
+
+    // The lock may have been lost during the wait for the row, or before a retry under the lock.
+    CurrentLock.hold().check();
 
     Object result = call.proceed();
     return result == null ? null : finish(call, result);

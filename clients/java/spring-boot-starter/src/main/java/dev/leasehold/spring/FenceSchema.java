@@ -9,6 +9,7 @@ import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.ConfigurableBeanFactory;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.core.env.Environment;
+import org.springframework.jdbc.core.JdbcOperations;
 import org.springframework.util.ClassUtils;
 
 /** Creates the table of the fences, as {@code leasehold.fence.initialize-schema} says. */
@@ -59,7 +60,14 @@ final class FenceSchema implements SmartInitializingSingleton {
 
   /** A separate class, since a runtime without the module java.sql must load the outer one. */
   private static final class Table {
+    private static final String JDBC_OPERATIONS = "org.springframework.jdbc.core.JdbcOperations";
+
     static void create(BeanFactory beans, Mode mode) {
+      // Spring Boot runs the migrations before it creates such a bean, even if all beans are lazy.
+      if (ClassUtils.isPresent(JDBC_OPERATIONS, Table.class.getClassLoader())) {
+        var unused = beans.getBeanProvider(JdbcOperations.class).stream().toList();
+      }
+
       try (Connection connection = beans.getBean(DataSource.class).getConnection()) {
         if (mode == Mode.ALWAYS || connection.getMetaData().getDatabaseProductName().equals("H2")) {
           create(connection);

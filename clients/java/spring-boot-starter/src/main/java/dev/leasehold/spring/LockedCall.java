@@ -162,7 +162,7 @@ final class LockedCall {
     }
   }
 
-  /** Releases the lock, but not before the caller's transaction has completed. */
+  /** Releases the lock, but not before the transaction with the method's writes has completed. */
   private void leave(LeaseLock lock, Hold hold) {
     if (method.isFenced) {
       leaveFenced(lock);
@@ -179,21 +179,12 @@ final class LockedCall {
    * exception, the caller might repeat work that was committed.
    */
   private void leaveFenced(LeaseLock lock) {
-    Runnable release =
-        () -> {
-          try {
-            unlock(lock);
-          } catch (LockLostException loss) {
-            LOG.warn(
-                "%s; the fence has protected the transaction of %s"
-                    .formatted(loss.getMessage(), call.getMethod().getName()));
-          }
-        };
-
-    if (TransactionGuard.isActive()) {
-      TransactionGuard.register(List.of(), release);
-    } else {
-      release.run();
+    try {
+      unlock(lock);
+    } catch (LockLostException loss) {
+      LOG.warn(
+          "%s; the outcome of %s stands, since it is fenced"
+              .formatted(loss.getMessage(), call.getMethod().getName()));
     }
   }
 

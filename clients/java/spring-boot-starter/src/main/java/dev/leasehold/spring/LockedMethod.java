@@ -23,7 +23,8 @@ import org.springframework.scheduling.annotation.Schedules;
 /** The validated settings of one {@link Locked} method. */
 final class LockedMethod {
   static final String FENCE_NEEDS_VALUE =
-      "fence = true cannot protect a reactive or future result, whose work runs outside of the transaction";
+      "fence = true cannot protect a reactive or future result, whose work may run outside of the"
+          + " transaction: fence a blocking method of another bean, and call that";
 
   private static final Duration SHORTEST_TTL = Duration.ofMillis(400);
   private static final Duration ONE_DAY = Duration.ofHours(24);
@@ -126,6 +127,11 @@ final class LockedMethod {
 
   static boolean isAnnotated(Method method) {
     return annotations(method).isPresent(Locked.class);
+  }
+
+  static boolean isFenced(Method method) {
+    MergedAnnotation<Locked> locked = annotations(method).get(Locked.class);
+    return locked.isPresent() && locked.getBoolean("fence");
   }
 
   static MergedAnnotations annotations(Method method) {

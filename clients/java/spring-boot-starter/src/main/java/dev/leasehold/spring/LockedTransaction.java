@@ -60,12 +60,15 @@ final class LockedTransaction implements TransactionSynchronization {
   }
 
   /** Fences the locks of a method in this thread's transaction, or throws if that is not safe. */
-  static void fence(Method method, Hold hold) {
+  static void fence(Method method, Hold hold, Findings findings) {
     LockedTransaction transaction = CURRENT.get();
     List<String> names = List.copyOf(hold.tokens().keySet());
 
     if (!TransactionGuard.isActive()) {
-      throw cannotFence(method, "a transaction: add @Transactional");
+      throw cannotFence(
+          method,
+          "a transaction around the whole method: add @Transactional, with a transaction manager."
+              + " A Spring Data repository begins its own too late, so fence the service that calls it");
     }
     if (TransactionSynchronizationManager.isCurrentTransactionReadOnly()) {
       throw cannotFence(method, "a read-write transaction, but this one is read-only");
@@ -76,11 +79,27 @@ final class LockedTransaction implements TransactionSynchronization {
       throw cannotFence(
           method,
           "an open transaction that began under its lock, but it has joined its caller's:"
-              + " take the lock in the outermost transactional method, or use REQUIRES_NEW");
+              + " put @Locked(fence = true) on the outermost transactional method, or use REQUIRES_NEW");
     }
 
     if (!transaction.fenced.containsAll(names)) {
+      transaction.reportEarlierReads(method, findings);
       transaction.write(method, hold.fences().values());
+    }
+  }
+
+  /** Whether they matter depends on what the method reads, so this only warns. */
+  private void reportEarlierReads(Method method, Findings findings) {
+    if (holds.size() < CurrentLock.holds().size()) {
+      findings.reportSuspicion(
+          method,
+          "its transaction began in a caller without fence = true, and an earlier read there can"
+              + " make this method see old data: fence that caller");
+    } else if (TransactionDatabase.hasCachedEntities(manager)) {
+      findings.reportSuspicion(
+          method,
+          "JPA has entities from before the fence, and would not read them again, so an update can"
+              + " be lost: set spring.jpa.open-in-view=false");
     }
   }
 

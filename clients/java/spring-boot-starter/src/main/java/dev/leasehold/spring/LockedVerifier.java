@@ -155,9 +155,12 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
     if (caller.lacksLock() && !hasStarted) {
       advisor.findings().reportMistake(callee, problem + ": " + remedy);
     } else {
+      String condition = LockedMethod.isFenced(callee) ? "holds and fences" : "holds";
       advisor
           .findings()
-          .reportSuspicion(callee, problem + ": unless the caller holds the same lock, " + remedy);
+          .reportSuspicion(
+              callee,
+              "%s: unless the caller %s the same lock, %s".formatted(problem, condition, remedy));
     }
   }
 
