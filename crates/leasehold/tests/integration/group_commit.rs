@@ -45,7 +45,9 @@ async fn acquire_all(locks: &[Lock]) -> Vec<Guard> {
 }
 
 async fn release_all(guards: Vec<Guard>) {
-    join_all(guards.into_iter().map(async |guard| guard.release().await.unwrap())).await;
+    for released in join_all(guards.into_iter().map(Guard::release)).await {
+        released.unwrap();
+    }
 }
 
 async fn concurrent_requests_share_commits(database: &Database) {
