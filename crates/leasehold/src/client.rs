@@ -284,6 +284,23 @@ impl Client {
             .await
     }
 
+    /// Returns the mutex that a worker holds while it resumes the ticket with this first claim.
+    ///
+    /// # Errors
+    /// Same as [`Client::mutex`].
+    #[doc(hidden)]
+    pub fn ticket_mutex(&self, ticket: ClaimId) -> Result<Lock, Error> {
+        // Earlier versions leave a notice of an unknown kind out of their listings, but sweep it.
+        let name = ResourceName::stored(&format!("{}ticket:{ticket}", ResourceName::NOTICE))?;
+        Lock::from_resource(&self.session, name, PermitRequest::MUTEX)
+    }
+
+    /// Like [`Client::detached_hold`], for a lock whose name may be reserved.
+    #[doc(hidden)]
+    pub fn hold_of(&self, resource: &ResourceName, claim: ClaimId) -> DetachedHold {
+        DetachedHold::new(Arc::clone(&self.session), resource.clone(), claim)
+    }
+
     /// Returns the risks to locks that the client found when it connected, such as an unsafe server
     /// setting, several sets of locks, or an unverified certificate. Includes those of a fallback
     /// database. `leasehold doctor` runs more checks.

@@ -22,3 +22,6 @@ pub fn new_runtime() -> io::Result<tokio::runtime::Runtime> {
     Runtime::check_files()?;
     Builder::new_current_thread().enable_all().build()
 }
+
+/// Is set for an agent that has restarted itself in the background.
+pub const DAEMON_VARIABLE: &str = "_LEASEHOLD_DAEMON";

@@ -97,13 +97,13 @@ fn resumed_lock_keeps_options_and_is_released_on_disconnect() {
     let mut worker = second.connect(json!({}));
 
     let resumed = worker.resume(&ticket);
-    assert_eq!(worker.resume(&ticket)["error"], "config");
+    assert_eq!(worker.resume(&ticket)["busy"], true);
     drop(worker);
 
     assert!(resumed["name"] == "a" && resumed["ttl_ms"] == 60_000, "{resumed}");
     assert!((HOUR_MS / 2..=HOUR_MS).contains(&resumed["min_hold_ms"].as_u64().unwrap()));
     wait_for("the cooldown", || (first.holders("a")[0]["state"] == "cooldown").then_some(()));
-    assert_eq!(first.resume(&ticket)["error"], "lost");
+    assert_eq!(first.resume_job(&ticket)["error"], "lost");
 }
 
 #[test]

@@ -3,6 +3,8 @@
 #![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
 
 mod agent_detach;
+#[cfg(feature = "_servers")]
+mod agent_tickets;
 mod bench;
 #[cfg(feature = "objects")]
 mod cloud_credentials;

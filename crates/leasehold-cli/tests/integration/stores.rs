@@ -88,6 +88,29 @@ fn check_commands(url: &str) {
     assert!(text.contains("ok       lock.mutex: "), "{text}");
     assert!(text.contains("latency") || url.starts_with("sqlite:"), "{text}");
     check_detach_and_resume(&dir, url);
+    check_one_worker_per_ticket(&dir, url);
+}
+
+/// Delivers a job twice, and retries it after an exception and after its worker's death.
+fn check_one_worker_per_ticket(dir: &TestDir, url: &str) {
+    let [mut first, mut second] = [(); 2].map(|()| Agent::start(dir, url));
+    let grant = first.acquire(json!({"name": "job"}));
+    let ticket = first.detach(&grant, 50_000);
+
+    let failing = first.resume_job(&ticket);
+    assert_eq!(second.resume(&ticket)["busy"], true);
+    assert!(!second.request("list", json!({})).to_string().contains("ticket"));
+    assert!(first.release(&failing));
+
+    let mut dying = second.connect(json!({}));
+    assert_eq!(dying.resume_job(&ticket)["token"], grant["token"]);
+    drop(dying);
+
+    let last = first.resume_job(&ticket);
+    let duplicate = second.send("resume", json!({"ticket": ticket, "wait_ms": 60_000}));
+    assert!(last["token"] == grant["token"] && first.finish_job(&last), "{last}");
+    assert_eq!(second.response(duplicate)["error"], "lost");
+    assert!(second.is_free("job"));
 }
 
 /// Passes a lock between two agents, and frees the locks of one after it is killed.

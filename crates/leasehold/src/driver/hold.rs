@@ -96,7 +96,7 @@ impl ActiveHold {
 
     /// True if this client only renews the hold, so that its claim sends no release.
     pub(crate) fn is_borrowed(&self) -> bool {
-        self.queue.spec.resumed.is_some_and(|resumed| !resumed.is_owned)
+        self.queue.spec.resumed.is_some()
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, HoldState> {

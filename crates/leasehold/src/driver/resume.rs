@@ -14,22 +14,18 @@ pub(crate) struct ResumedHold {
     pub(crate) deadline: Instant,
     /// False while the client that acquired it still uses it.
     pub(crate) is_detached: bool,
-    /// True if this client owns the hold, and releases it like one that it acquired itself.
-    pub(crate) is_owned: bool,
 }
 
 impl ResumedHold {
-    /// Replies without the store: grants a claim with the current lease, and confirms the release
-    /// of a hold that is not owned without executing it.
+    /// Replies without the store: grants a claim with the current lease, and confirms a release
+    /// without executing it.
     pub(super) fn local_reply(self, verb: Verb, now: Instant) -> Option<Reply<Error>> {
         let ResumedHold { claim, token, deadline, .. } = self;
         let grant =
             Grant { claim, token, spare: 0, bound: LeaseSpan::FromSend(deadline.since(now)) };
         match verb {
             Verb::Claim(_) => Some(Reply::Claim(Ok(ClaimReply::Granted(grant)))),
-            Verb::Release { .. } => {
-                (!self.is_owned).then_some(Reply::Release(Ok(ReleaseReply::Released)))
-            }
+            Verb::Release { .. } => Some(Reply::Release(Ok(ReleaseReply::Released))),
             Verb::Renew { .. } => None,
         }
     }

@@ -113,7 +113,6 @@ impl DetachedHold {
             token: holder.token.or(Token::new(0, 1)).expect("1 is a valid token"),
             deadline: driver.timing().deadline(sent_at, policy.ttl),
             is_detached: detached,
-            is_owned: false,
         }))
     }
 
@@ -183,11 +182,23 @@ impl DetachedHold {
 
     /// Reads the claim from the store. A claim that is missing there counts as detached.
     async fn read_holder(&self) -> Result<ClaimInfo, Error> {
+        let missing = ClaimInfo { state: ClaimState::Detached, ..ClaimInfo::default() };
+        Ok(self.inspect().await?.unwrap_or(missing))
+    }
+
+    /// Reads the claim from the store. Returns `None` if it is not among the lock's holders.
+    ///
+    /// # Errors
+    /// Same as [`Client::inspect`](crate::Client::inspect).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn inspect(&self) -> Result<Option<ClaimInfo>, Error> {
         let inspection = self.session.driver().inspect(&self.resource).await;
         let inspection = inspection.map_err(|error| error.with_resource(&self.resource))?;
-        let record =
-            inspection.holders.into_iter().rfind(|holder| holder.claim == Some(self.claim));
-        Ok(record.unwrap_or(ClaimInfo { state: ClaimState::Detached, ..ClaimInfo::default() }))
+
+        Ok(inspection.holders.into_iter().rfind(|holder| holder.claim == Some(self.claim)))
     }
 
     pub(crate) async fn send_release(&self, mode: ReleaseMode) -> Result<Released, Error> {

@@ -2,7 +2,7 @@
 
 use crate::os::now;
 use futures_util::future::join_all;
-use leasehold::{Client, DetachedHold, Error, ErrorKind, Guard, HoldPolicy, Instant};
+use leasehold::{Client, DetachedHold, Error, ErrorKind, Guard, HoldPolicy, Instant, Released};
 
 /// The locks of a hold that is or was detached, by their claim ids.
 pub struct DetachedLocks {
@@ -12,19 +12,32 @@ pub struct DetachedLocks {
 
 impl DetachedLocks {
     /// Also forbids handing the claim ids off to another hold, which a late release would harm.
-    ///
-    /// # Errors
-    /// See [`Client::detached_hold`].
-    pub fn new(client: &Client, guards: &[Guard], min_hold_end: Instant) -> Result<Self, Error> {
+    pub fn new(client: &Client, guards: &[Guard], min_hold_end: Instant) -> DetachedLocks {
         guards.iter().for_each(Guard::forbid_hand_off);
-        let claims =
-            guards.iter().map(|guard| client.detached_hold(guard.resource(), guard.claim()));
-        Ok(DetachedLocks { claims: claims.collect::<Result<_, _>>()?, min_hold_end })
+
+        let claims = guards.iter().map(|guard| client.hold_of(guard.resource(), guard.claim()));
+        DetachedLocks::from_claims(claims.collect(), min_hold_end)
+    }
+
+    /// Creates the locks of another agent.
+    pub fn from_claims(claims: Vec<DetachedHold>, min_hold_end: Instant) -> DetachedLocks {
+        DetachedLocks { claims, min_hold_end }
     }
 
     /// Returns the claims, in the order of the guards.
     pub fn claims(&self) -> &[DetachedHold] {
         &self.claims
+    }
+
+    /// Tries once to release the locks. Returns false if the store had lost one of them.
+    ///
+    /// # Errors
+    /// A store error. The other locks are still released.
+    pub async fn release_once(&self) -> Result<bool, Error> {
+        let cooldown = self.min_hold_end.since(now());
+        let results = join_all(self.claims.iter().map(|it| it.release_abandoned(cooldown))).await;
+
+        results.into_iter().try_fold(true, |all_ok, it| Ok(it? == Released::Released && all_ok))
     }
 
     /// Releases the locks. While the store is unavailable and `may_retry` returns true, retries

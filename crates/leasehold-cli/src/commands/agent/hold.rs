@@ -3,6 +3,7 @@
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
+use super::worker::TicketWorker;
 use crate::os::now;
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
@@ -22,6 +23,8 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct AgentHold {
     guards: GuardSet,
     request: Box<AcquireRequest>,
+    /// Set for a `resume`, whose guards are the reservation.
+    worker: Option<Box<TicketWorker>>,
     min_hold_end: Instant,
     max_hold_end: Instant,
     /// The last deadline that was reported to the client, which may rely on the lock until then.
@@ -93,7 +96,23 @@ impl AgentHold {
             last_check: granted_at,
             is_loss_reported: false,
             request,
+            worker: None,
         }
+    }
+
+    /// Creates the hold for a reservation that `worker` has resumed just now.
+    pub fn resumed(guards: GuardSet, request: Box<AcquireRequest>, worker: TicketWorker) -> Self {
+        AgentHold { worker: Some(Box::new(worker)), ..AgentHold::new(guards, request) }
+    }
+
+    /// Returns the worker of a resumed hold.
+    pub fn worker(&self) -> Option<&TicketWorker> {
+        self.worker.as_deref()
+    }
+
+    /// Returns the guards and a worker's mutex. The loss of any of them is a loss of the hold.
+    pub fn leases(&self) -> impl Iterator<Item = &Guard> {
+        self.guards().iter().chain(self.worker().and_then(TicketWorker::mutex))
     }
 
     /// Returns the request that acquired the locks.
@@ -140,7 +159,7 @@ impl AgentHold {
     pub fn report_lease(&mut self, request_read_at: Instant) -> Duration {
         // Read the clock before the guards do, so that the sum never exceeds their deadline.
         self.last_check = now();
-        let remaining = self.guards().iter().map(Guard::remaining).min().unwrap_or_default();
+        let remaining = self.remaining();
         let time_left = remaining.min(self.max_hold_end.since(self.last_check));
         if time_left.is_zero() {
             return time_left;
@@ -151,7 +170,7 @@ impl AgentHold {
 
     /// Returns why the lock was lost, after [`AgentHold::report_lease`] has returned zero.
     pub fn loss_reason(&self) -> Option<HoldLoss> {
-        let lost = self.guards().iter().find_map(|guard| guard.lost().now_or_never());
+        let lost = self.leases().find_map(|guard| guard.lost().now_or_never());
         lost.map(HoldLoss::Lease)
             .or((self.last_check >= self.max_hold_end).then_some(HoldLoss::MaxHold))
     }
@@ -180,12 +199,20 @@ impl AgentHold {
     }
 
     /// Releases the locks. If the store does not reply, they count as held until now, by our clock.
-    pub async fn release(self) -> ReleaseResult {
-        let (name, starts_cooldown) = (self.guards()[0].resource().clone(), self.starts_cooldown());
-        // A downgrade in progress keeps the lock, and releases it when it completes.
-        let is_ok =
-            |released: &Released| matches!(released, Released::Released | Released::StillHeld(_));
-        let was_held = self.guards.release().await.ok().map(|all| all.iter().all(is_ok));
+    ///
+    /// With `keep_on_failure`, a reservation is released only if its job `is_done`.
+    pub async fn release(self, client: &Client, is_done: bool) -> ReleaseResult {
+        let name = self.guards()[0].resource().clone();
+        let starts_cooldown = self.starts_cooldown() && (is_done || !self.request.keep_on_failure);
+
+        let was_held = if self.worker.is_some() {
+            Box::pin(self.end_attempt(client, is_done, Duration::ZERO)).await
+        } else {
+            // A downgrade in progress keeps the lock, and releases it when it completes.
+            let is_ok = |it: &Released| matches!(it, Released::Released | Released::StillHeld(_));
+            self.guards.release().await.ok().map(|all| all.iter().all(is_ok))
+        };
+
         let warning = match was_held {
             Some(false) | None if starts_cooldown => {
                 let warning = cooldown_warning(name.as_str());
@@ -200,18 +227,49 @@ impl AgentHold {
         ReleaseResult { was_held: was_held.unwrap_or(true), warning }
     }
 
+    /// Ends a resumed hold, after which others wait for `delay`. Returns whether it was still held,
+    /// or `None` if the store did not reply.
+    async fn end_attempt(
+        mut self,
+        client: &Client,
+        is_done: bool,
+        delay: Duration,
+    ) -> Option<bool> {
+        let remaining = self.remaining();
+        let worker = self.worker.take()?;
+
+        // No retry can resume a reservation of which the store has lost or revoked a part.
+        let is_void = self.guards().iter().any(|guard| {
+            matches!(guard.lost().now_or_never(), Some(LossReason::Store | LossReason::Revoked))
+        });
+        if self.request.keep_on_failure && !is_done && !is_void {
+            drop(self);
+            return worker.leave(delay).await.ok();
+        }
+
+        let min_hold_end = if remaining.is_zero() { now() } else { self.min_hold_end };
+        let cooldown_end = min_hold_end.max(now() + delay);
+        let reservation = DetachedLocks::new(client, self.guards(), cooldown_end);
+        drop(self);
+
+        // As for any hold, only a release with a cooldown waits through an outage.
+        worker.finish(reservation, cooldown_end.min(now() + remaining)).await.ok()
+    }
+
     /// Returns a handle that can release the locks after this hold is gone.
-    ///
-    /// # Errors
-    /// See [`DetachedLocks::new`].
-    pub fn to_detached(&self, client: &Client) -> Result<DetachedLocks, Error> {
+    pub fn to_detached(&self, client: &Client) -> DetachedLocks {
         DetachedLocks::new(client, self.guards(), self.min_hold_end)
+    }
+
+    /// Separates a resumed hold from its worker, which must outlive it.
+    pub fn take_worker(&mut self) -> Option<Box<TicketWorker>> {
+        self.worker.take()
     }
 
     /// Leaves the locks in the store for at least `ttl`, and returns their ticket.
     ///
     /// # Errors
-    /// An invalid TTL, too many locks, a loss, or a store error. The caller then releases `locks`.
+    /// An invalid TTL, too many locks, a loss, or a store error.
     pub async fn detach(
         self,
         locks: &DetachedLocks,
@@ -235,7 +293,11 @@ impl AgentHold {
     }
 
     fn starts_cooldown(&self) -> bool {
-        now() < self.min_hold_end && self.guards().iter().all(|guard| !guard.remaining().is_zero())
+        now() < self.min_hold_end && !self.remaining().is_zero()
+    }
+
+    fn remaining(&self) -> Duration {
+        self.leases().map(Guard::remaining).min().unwrap_or_default()
     }
 
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
@@ -243,16 +305,22 @@ impl AgentHold {
         // The client may still `free` these claim ids, so no later hold may reuse them.
         self.guards().iter().for_each(Guard::forbid_hand_off);
         let lock_delay = Duration::from_millis(self.request.lock_delay_ms);
+
+        if self.worker.is_some() {
+            self.end_attempt(client, false, lock_delay).await;
+            return;
+        }
+
         if lock_delay.is_zero() {
             // Without a cooldown, dropping the guards releases the locks.
             if self.starts_cooldown() {
-                self.release().await;
+                self.release(client, false).await;
             }
             return;
         }
         let cooldown = lock_delay.max(self.min_hold_end.since(now()));
         let release = async |guard: &Guard| {
-            let Ok(hold) = client.detached_hold(guard.resource(), guard.claim()) else { return };
+            let hold = client.hold_of(guard.resource(), guard.claim());
             // The guard keeps the lock until the store replies.
             let is_held = || !guard.remaining().is_zero();
             if is_held() {
@@ -265,8 +333,9 @@ impl AgentHold {
 
 /// Abandons the holds that a client did not release, and notifies monitors.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
-    // A hold that reached its `max_hold_ms` was already reported as lost.
-    let unexpired = holds.iter().filter(|hold| now() < hold.max_hold_end);
+    // A hold that reached its `max_hold_ms` was already reported as lost, and a kept one goes on.
+    let unexpired =
+        holds.iter().filter(|hold| now() < hold.max_hold_end && !hold.request.keep_on_failure);
     let held = unexpired.flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
     // Concurrently, so that a lock that the store cannot release now does not delay the others.

@@ -2,6 +2,7 @@
 
 use super::capacities::MismatchQueue;
 use super::credentials::SuppliedCredentials;
+use super::worker::RecentExits;
 use crate::store::Store;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
@@ -37,12 +38,24 @@ pub struct ConnectedClient {
     pub client: Client,
     /// The capacity mismatches that the client has seen.
     pub mismatches: MismatchQueue,
+    /// The tickets whose mutex this process is releasing.
+    pub exits: Rc<RecentExits>,
     warned_about_name: Cell<bool>,
+    warned_about_tickets: Cell<bool>,
     /// The warnings about the store that the process has not received yet.
     store_warnings: RefCell<Vec<String>>,
 }
 
 impl ConnectedClient {
+    /// Adds a warning to the next grant, once per process.
+    pub fn warn_of_denied_ticket_mutex(&self) {
+        let warning = "the store denies the mutex of a ticket, so a job that is delivered twice can run twice at once: allow this user all lock names";
+
+        if !self.warned_about_tickets.replace(true) {
+            self.store_warnings.borrow_mut().push(warning.into());
+        }
+    }
+
     /// Returns the warnings about the store and the first about a lock name, each once per process.
     pub fn take_warnings(&self, guards: &[Guard]) -> Vec<String> {
         let warning = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
@@ -150,7 +163,9 @@ impl StoreLink {
                 store_warnings: RefCell::new(store.warnings_with(&client)),
                 client,
                 mismatches,
+                exits: Rc::default(),
                 warned_about_name: Cell::new(false),
+                warned_about_tickets: Cell::new(false),
             })),
             Err(error) => drop(self.last_error.replace(Some(error))),
         }

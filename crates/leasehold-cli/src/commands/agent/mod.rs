@@ -14,8 +14,10 @@ mod responses;
 mod server;
 mod session;
 mod ticket;
+mod worker;
 
 use crate::args::Agent;
+use crate::os::DAEMON_VARIABLE;
 use crate::os::listener::{self, AgentListener};
 use crate::os::service::{self, StandardStreams};
 use crate::output::exit::{self, Code};
@@ -50,7 +52,19 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
     }
     // Each client needs a file descriptor, and its connections to the store need several more.
     service::raise_file_limit();
+
+    if cfg!(target_os = "linux") {
+        name_process();
+    }
     block_on(serve(args))
+}
+
+/// Sets the name that `ps` shows. Go's embedded binary would have that of its file descriptor. The
+/// Python client reaps orphans by their name, so only an agent without a parent has the long one.
+fn name_process() {
+    let is_daemon = std::env::var_os(DAEMON_VARIABLE).is_some();
+    let name = if is_daemon { "leasehold-agent" } else { "leasehold" };
+    let _ = std::fs::write("/proc/self/comm", name);
 }
 
 async fn serve(args: Agent) -> Result<Code, Fault> {

@@ -32,7 +32,7 @@ pub enum AgentRequest {
     /// Keeps one permit of a lock, so that a writer becomes a reader.
     Downgrade(HoldRef),
     /// Releases a lock, or cancels a wait or a watch.
-    Release(HoldRef),
+    Release(ReleaseRequest),
     /// Leaves a lock in the store for another process.
     Detach(DetachRequest),
     /// Takes over a detached lock.
@@ -105,9 +105,9 @@ pub struct AcquireRequest {
     pub fsync: bool,
     /// Shown by `leasehold list` instead of the client's label.
     pub label: Option<String>,
-    /// True if this request was built from the ticket of a `resume`.
+    /// The option of a `resume`, if this request was built from its ticket.
     #[serde(skip)]
-    pub is_resumed: bool,
+    pub keep_on_failure: bool,
 }
 
 /// A `detach` request.
@@ -124,6 +124,22 @@ pub struct DetachRequest {
 pub struct ResumeRequest {
     /// The ticket from a `detach`, exactly as the user passed it.
     pub ticket: String,
+    /// How long to wait for another worker of this ticket, and for the store.
+    #[serde(default)]
+    pub wait_ms: u64,
+    /// True to keep the reservation for a retry, unless the `release` says that the job is done.
+    #[serde(default)]
+    pub keep_on_failure: bool,
+}
+
+/// A `release` request.
+#[derive(Debug, Deserialize)]
+pub struct ReleaseRequest {
+    /// The id of the request that started the hold, the wait or the watch.
+    pub hold: u64,
+    /// True if the job of a `resume` with `keep_on_failure` has succeeded.
+    #[serde(default)]
+    pub done: bool,
 }
 
 /// A `free` request.
@@ -133,6 +149,8 @@ pub struct FreeRequest {
     pub instance: String,
     /// The claim id of each lock, by name.
     pub claims: BTreeMap<String, String>,
+    /// The field of the grant, if the locks were resumed.
+    pub worker: Option<String>,
     /// How long the locks stay in cooldown.
     #[serde(default)]
     pub min_hold_ms: u64,
@@ -156,7 +174,7 @@ struct CheckRequestV1 {
     max_hold_ms: Option<u64>,
 }
 
-/// A request about a hold, a wait or a watch.
+/// A request about a hold.
 #[derive(Debug, Deserialize)]
 pub struct HoldRef {
     /// The id of the request that started it.
@@ -286,10 +304,11 @@ impl AgentVerb {
             (AgentVerb::Hello, _) | (_, 1) => return None,
             (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
             (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms"],
-            (AgentVerb::Downgrade | AgentVerb::Release, _) => &["hold"],
+            (AgentVerb::Downgrade, _) => &["hold"],
+            (AgentVerb::Release, _) => &["hold", "done"],
             (AgentVerb::Detach, _) => &["hold", "ttl_ms"],
-            (AgentVerb::Resume, _) => &["ticket"],
-            (AgentVerb::Free, _) => &["instance", "claims", "min_hold_ms"],
+            (AgentVerb::Resume, _) => &["ticket", "wait_ms", "keep_on_failure"],
+            (AgentVerb::Free, _) => &["instance", "claims", "worker", "min_hold_ms"],
             (AgentVerb::List, _) => &[],
             (AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke, _) => &["name"],
             (AgentVerb::Resize, _) => &["name", "permits"],
@@ -423,14 +442,16 @@ impl AcquireRequest {
         LockSet::new(locks.collect::<Result<Vec<_>, _>>()?)
     }
 
-    fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
+    /// Returns the options of each lock.
+    pub fn options(&self) -> LockOptions {
         let share = match (self.permits, self.shared) {
             (Some((count, capacity)), _) => Share::Permits(Permits { count, capacity }),
             (None, Some(true)) => Share::Reader,
             (None, Some(false)) => Share::Writer,
             (None, None) => Share::Mutex,
         };
-        let options = LockOptions {
+
+        LockOptions {
             share,
             ttl: Some(self.ttl()),
             renew: Renewal::Auto,
@@ -439,9 +460,12 @@ impl AcquireRequest {
             lock_delay: Duration::from_millis(self.lock_delay_ms),
             replicas: self.replicas,
             fsync: self.fsync,
-        };
+        }
+    }
+
+    fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
         // After a loss, `lock_delay` must also apply to this client's own tasks.
-        let lock = build_lock(client, name, &options)?.local_queue(self.lock_delay_ms == 0);
+        let lock = build_lock(client, name, &self.options())?.local_queue(self.lock_delay_ms == 0);
         Ok(match &self.label {
             Some(label) => lock.label(label),
             None => lock,

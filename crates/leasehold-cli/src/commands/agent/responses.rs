@@ -1,6 +1,7 @@
 //! The responses and notifications of the agent protocol (`docs/internals/protocol.md`).
 
 use super::requests::AcquireRequest;
+use super::worker::WorkerId;
 use crate::output::view::{LockView, millis};
 use leasehold::{ClaimId, Error, ErrorKind, Token};
 use serde::{Serialize, Serializer};
@@ -85,11 +86,14 @@ pub struct ResumedLock<'a> {
     ttl_ms: u64,
     min_hold_ms: u64,
     lock_delay_ms: u64,
+    worker: AsString<WorkerId>,
 }
 
-impl<'a> From<&'a AcquireRequest> for ResumedLock<'a> {
-    fn from(request: &'a AcquireRequest) -> ResumedLock<'a> {
+impl<'a> ResumedLock<'a> {
+    /// Describes the locks of a ticket for its worker.
+    pub fn new(request: &'a AcquireRequest, worker: WorkerId) -> ResumedLock<'a> {
         ResumedLock {
+            worker: AsString(worker),
             name: request.first_name(),
             names: &request.names,
             permits: request.permits,

@@ -151,9 +151,18 @@ impl Ticket {
             lock_delay_ms: options.lock_delay_ms,
             replicas: options.replicas,
             fsync: options.fsync,
-            is_resumed: true,
             ..AcquireRequest::default()
         }
+    }
+
+    /// Returns the claim id of the first lock, which stays the same if it is detached again.
+    pub fn id(&self) -> ClaimId {
+        self.locks[0].1.claim
+    }
+
+    /// Returns the number of locks.
+    pub fn lock_count(&self) -> usize {
+        self.locks.len()
     }
 
     /// Returns the claim id and the token of one of the locks of [`Ticket::to_request`].

@@ -124,6 +124,7 @@ pub fn detach() -> io::Result<bool> {
         Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_executable()));
     command
         .args(args)
+        .env(os::DAEMON_VARIABLE, "1")
         .stdin(Stdio::inherit())
         .stdout(os::open_dev_null()?)
         .stderr(os::open_dev_null()?);

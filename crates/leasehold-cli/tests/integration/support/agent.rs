@@ -109,6 +109,20 @@ impl Connection {
         self.request("resume", json!({"ticket": ticket}))
     }
 
+    /// Resumes as a job with retries does: it waits, and keeps the reservation after a failure.
+    pub fn resume_job(&mut self, ticket: &str) -> Value {
+        let wait_ms = STEP_TIMEOUT.as_millis() - 2000;
+        self.request(
+            "resume",
+            json!({"ticket": ticket, "wait_ms": wait_ms, "keep_on_failure": true}),
+        )
+    }
+
+    /// Releases a hold whose job is done. Returns whether it was still held.
+    pub fn finish_job(&mut self, grant: &Value) -> bool {
+        self.request("release", json!({"hold": grant["id"], "done": true}))["for_ms"] != 0
+    }
+
     /// Frees claims of the agent that sent this `hello` response.
     pub fn free(&mut self, hello: &Value, claims: Value, min_hold_ms: u64) -> bool {
         let mut request = json!({"instance": hello["instance"], "min_hold_ms": min_hold_ms});

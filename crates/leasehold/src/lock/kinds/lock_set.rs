@@ -126,14 +126,14 @@ impl LockSet {
     }
 
     /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
-    /// Unlike with [`DetachedHold::resume`], the guards use the locks' options and release on drop.
-    /// Returns `None` if one of the holds is lost; the others are then released.
+    /// The guards use the locks' options, and leave the holds in the store on drop.
+    /// The set lacks the holds that are lost, and is `None` if all are.
     ///
     /// # Errors
-    /// Same as [`DetachedHold::resume`]. If the store does not reply, the holds stay detached.
+    /// Same as [`DetachedHold::resume`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the holds detached, or releases them if all were renewed.
+    /// Dropping the future leaves the holds detached.
     #[doc(hidden)]
     pub async fn resume(
         &self,
@@ -144,19 +144,17 @@ impl LockSet {
             let detached =
                 DetachedHold::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
             let renewed = detached.renew_once(&lock.spec().policy).await?;
-            Ok::<_, Error>(
-                renewed.map(|it| (detached, ResumedHold { token, is_owned: true, ..it })),
-            )
+            Ok::<_, Error>(renewed.map(|it| (detached, ResumedHold { token, ..it })))
         };
         let renewed = try_join_all(self.locks.iter().map(renew)).await?;
-        let mut partial = PartialLockSet { guards: Vec::with_capacity(self.locks.len()) };
+
+        let mut guards = Vec::with_capacity(self.locks.len());
         for (lock, renewed) in self.locks.iter().zip(renewed) {
             if let Some((detached, resumed)) = renewed {
-                partial.guards.extend(detached.make_guard(lock.spec().clone(), resumed).await?);
+                guards.extend(detached.make_guard(lock.spec().clone(), resumed).await?);
             }
         }
-        let is_complete = partial.guards.len() == self.locks.len();
-        Ok(is_complete.then(|| GuardSet { guards: std::mem::take(&mut partial.guards) }))
+        Ok((!guards.is_empty()).then_some(GuardSet { guards }))
     }
 
     async fn acquire_with(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {

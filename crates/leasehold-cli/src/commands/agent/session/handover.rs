@@ -1,15 +1,14 @@
-//! The requests that pass locks between agents: `detach`, `resume` and `free`.
+//! The requests that pass locks between agents: `detach` and `free`.
 
 use super::Session;
-use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::detached::DetachedLocks;
 use crate::commands::agent::hold::AgentHold;
 use crate::commands::agent::instance;
 use crate::commands::agent::requests::{DetachRequest, FreeRequest};
 use crate::commands::agent::responses::DetachResponse;
-use crate::commands::agent::ticket::Ticket;
-use futures_util::future::join_all;
-use leasehold::{Client, DetachedHold, Error, HoldPolicy, Instant, Released};
+use crate::commands::agent::worker::WorkerId;
+use crate::os::now;
+use leasehold::{ClaimState, Client, DetachedHold, Error, HoldPolicy, Instant};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::spawn_local;
@@ -28,7 +27,6 @@ impl Session {
     /// Ends a hold, but leaves its locks in the store. After an error they are released. For a
     /// `resume` in progress, cancels it instead, and its ticket stays valid.
     pub(super) fn detach(self: &Rc<Session>, id: u64, request: &DetachRequest, read_at: Instant) {
-        let lost = || Error::lost("the lock is no longer held");
         let Some(mut hold) = self.claims.borrow_mut().remove_hold(request.hold) else {
             if self.claims.borrow().is_waiting(request.hold) {
                 let claim = self.claims.borrow_mut().remove(request.hold);
@@ -36,20 +34,28 @@ impl Session {
             }
             return self.outbox.fail(id, lost());
         };
-        let locks = match hold.to_detached(&self.client()) {
-            Ok(locks) => Rc::new(locks),
-            Err(error) => return self.outbox.fail(id, error),
-        };
-        if self.time_left(request.hold, &mut hold, read_at).is_zero() {
+        let is_lost = self.time_left(request.hold, &mut hold, read_at).is_zero();
+        let ttl = Duration::from_millis(request.ttl_ms);
+
+        if let Some(worker) = hold.worker() {
+            worker.announce_exit();
+            spawn_local(Rc::clone(self).detach_again(id, hold, (!is_lost).then_some(ttl)));
+            return;
+        }
+
+        let locks = Rc::new(hold.to_detached(&self.client()));
+        if is_lost {
             self.release_in_background(locks);
             return self.outbox.fail(id, lost());
         }
+
         let mut recent = self.recent_detaches.borrow_mut();
         while recent.front().is_some_and(|it| read_at.since(it.read_at) > UNDO_TIMEOUT) {
             recent.pop_front();
         }
         recent.push_back(RecentDetach { hold: request.hold, read_at, locks: Rc::clone(&locks) });
-        let (session, ttl) = (Rc::clone(self), Duration::from_millis(request.ttl_ms));
+
+        let session = Rc::clone(self);
         spawn_local(async move {
             let fingerprint = session.link.key().store.fingerprint();
             match hold.detach(&locks, ttl, &fingerprint).await {
@@ -66,6 +72,34 @@ impl Session {
         });
     }
 
+    /// Detaches a resumed hold, which has no `ttl` if it is lost. Copies of its ticket may be in a
+    /// queue, so the reservation stays after a store error, and there is no undo.
+    async fn detach_again(
+        self: Rc<Session>,
+        id: u64,
+        mut hold: Box<AgentHold>,
+        ttl: Option<Duration>,
+    ) {
+        let Some(ttl) = ttl else {
+            hold.release(&self.client(), false).await;
+            return self.outbox.fail(id, lost());
+        };
+
+        let worker = hold.take_worker();
+        let locks = hold.to_detached(&self.client());
+        let result = hold.detach(&locks, ttl, &self.link.key().store.fingerprint()).await;
+
+        // The next worker must not find the ticket busy. After an error, the mutex expires.
+        if let Some(worker) = worker {
+            let _ = worker.leave(Duration::ZERO).await;
+        }
+
+        match result {
+            Ok(ticket) => self.outbox.respond(id, DetachResponse { ticket: ticket.encode() }),
+            Err(error) => self.outbox.fail(id, error),
+        }
+    }
+
     /// Releases the locks of a recent `detach` whose client did not receive the ticket.
     pub(super) fn undo_detach(self: &Rc<Session>, hold: u64, read_at: Instant) {
         let recent = self.recent_detaches.borrow();
@@ -77,49 +111,14 @@ impl Session {
     }
 
     /// Retries for as long as this session lasts.
-    pub(super) fn release_in_background(self: &Rc<Session>, locks: Rc<DetachedLocks>) {
+    fn release_in_background(self: &Rc<Session>, locks: Rc<DetachedLocks>) {
         let session = Rc::downgrade(self);
         spawn_local(async move { locks.release(|| session.strong_count() > 0).await });
     }
+}
 
-    /// Takes over the locks of a ticket, as if an `acquire` had been granted.
-    pub(super) fn resume(self: &Rc<Session>, id: u64, text: &str, read_at: Instant) {
-        let ticket = match Ticket::decode(text) {
-            Ok(ticket) => ticket,
-            Err(error) => return self.outbox.fail(id, error),
-        };
-        let session = Rc::clone(self);
-        let task = spawn_local(async move {
-            // No await follows the grant, so a `release` finds either the wait or the hold.
-            match session.take_over(&ticket).await {
-                Ok(hold) => return session.on_granted(id, hold, read_at),
-                Err(error) => session.outbox.fail(id, error),
-            }
-            session.claims.borrow_mut().remove(id);
-        });
-        self.claims.borrow_mut().insert(id, SessionClaim::Waiting(task.abort_handle()));
-        self.reschedule();
-    }
-
-    async fn take_over(&self, ticket: &Ticket) -> Result<AgentHold, Error> {
-        let store = &self.link.key().store;
-        if store.has_fallback() {
-            return Err(Error::unsupported("with a fallback, a detached lock cannot be resumed"));
-        }
-        let request = Box::new(ticket.to_request());
-        request.validate(self.version)?;
-        let locks = request.locks(&self.link.connect(Duration::ZERO).await?.client)?;
-        if let Some(guards) = locks.resume(|name| ticket.fence_of(name)).await? {
-            return Ok(AgentHold::new(guards, request));
-        }
-        // One store may have several URLs, so a different fingerprint is only a hint.
-        let hint = if ticket.is_from_store(&store.fingerprint()) {
-            ""
-        } else {
-            ", or is in another store: it was detached with another URL"
-        };
-        Err(Error::lost(format!("the detached lock has expired, was released or revoked{hint}")))
-    }
+fn lost() -> Error {
+    Error::lost("the lock is no longer held")
 }
 
 /// Releases the locks of an agent that has exited. Returns false if it may still be running, or if
@@ -138,6 +137,17 @@ pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool,
         return Ok(false);
     }
     let cooldown = Duration::from_millis(request.min_hold_ms).min(HoldPolicy::MAX_TTL);
-    let results = join_all(claims.iter().map(|hold| hold.release_abandoned(cooldown))).await;
-    results.into_iter().try_fold(true, |all_ok, result| Ok(result? == Released::Released && all_ok))
+    let locks = DetachedLocks::from_claims(claims, now() + cooldown);
+
+    if let Some(worker) = &request.worker {
+        return worker.parse::<WorkerId>()?.free(client, &locks).await;
+    }
+
+    // A client of 0.3.0 names no worker, and another worker may be using its reservation by now.
+    if let Some(first) = locks.claims().first()
+        && first.inspect().await?.is_some_and(|holder| holder.state == ClaimState::Detached)
+    {
+        return Ok(false);
+    }
+    locks.release_once().await
 }

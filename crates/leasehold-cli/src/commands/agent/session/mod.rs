@@ -2,6 +2,7 @@
 
 mod handover;
 mod hello;
+mod resume;
 mod supervisor;
 
 use super::claims::{SessionClaim, SessionClaims};
@@ -10,7 +11,8 @@ use super::hold::{AgentHold, HoldLoss, ReleaseResult, abandon_all};
 use super::lines::{Outbox, RequestReader};
 use super::link::{ConnectedClient, StoreLink};
 use super::requests::{
-    AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
+    AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef,
+    ReleaseRequest, ResizeRequest,
 };
 use super::responses::{
     AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
@@ -142,9 +144,9 @@ impl Session {
             AgentRequest::Acquire(req) => self.acquire(id, req, read_at),
             AgentRequest::Check(req) => self.check(id, &req, read_at),
             AgentRequest::Downgrade(HoldRef { hold }) => self.downgrade(id, hold, read_at),
-            AgentRequest::Release(HoldRef { hold }) => self.release(id, hold, read_at),
+            AgentRequest::Release(req) => self.release(id, &req, read_at),
             AgentRequest::Detach(req) => self.detach(id, &req, read_at),
-            AgentRequest::Resume(req) => self.resume(id, &req.ticket, read_at),
+            AgentRequest::Resume(req) => self.resume(id, req, read_at),
             AgentRequest::Free(req) => self.spawn_call(id, async move |client| {
                 Ok(StoreResponse::Freed(handover::free(client, &req).await?))
             }),
@@ -248,7 +250,7 @@ impl Session {
         let mut hold = Box::new(new_hold);
         let for_ms = millis(hold.report_lease(read_at));
         let (guards, req) = (hold.guards(), hold.request());
-        for guard in guards {
+        for guard in hold.leases() {
             let losses = self.losses.clone();
             guard.on_lost(move |reason| losses.send((id, reason)).unwrap_or_default());
         }
@@ -264,7 +266,7 @@ impl Session {
             for_ms,
             tokens: set_guards().map(|it| (it.resource().as_str(), AsString(it.token()))).collect(),
             claims: set_guards().map(|it| (it.resource().as_str(), AsString(it.claim()))).collect(),
-            resumed: req.is_resumed.then(|| ResumedLock::from(req)),
+            resumed: hold.worker().map(|worker| ResumedLock::new(req, worker.id())),
             capacities: self.take_mismatches(),
             warnings: self.link.connected().map(|it| it.take_warnings(guards)).unwrap_or_default(),
         };
@@ -344,7 +346,8 @@ impl Session {
         });
     }
 
-    fn release(self: &Rc<Session>, id: u64, hold_id: u64, read_at: Instant) {
+    fn release(self: &Rc<Session>, id: u64, req: &ReleaseRequest, read_at: Instant) {
+        let hold_id = req.hold;
         let removed = self.claims.borrow_mut().remove(hold_id);
         let Some(SessionClaim::Holding(mut hold)) = removed else {
             if removed.is_none() {
@@ -354,14 +357,14 @@ impl Session {
             return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
         let (remaining, session) = (self.time_left(hold_id, &mut hold, read_at), Rc::clone(self));
-        // The library stops retrying after one TTL, but a resumed lock may have a far longer lease.
-        let detached = hold.request().is_resumed.then(|| hold.to_detached(&self.client()));
+        hold.worker().inspect(|worker| worker.announce_exit());
+
+        // After a loss the client reports a failure, so its job will be retried.
+        let is_done = req.done && !remaining.is_zero();
         spawn_local(async move {
             let sole_claim = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
-            let ReleaseResult { was_held, warning } = hold.release().await;
-            if let Some(Ok(locks)) = detached.filter(|_| !was_held || warning.is_some()) {
-                session.release_in_background(Rc::new(locks));
-            }
+            let ReleaseResult { was_held, warning } =
+                hold.release(&session.client(), is_done).await;
             let reported = if was_held { remaining } else { Duration::ZERO };
             session.outbox.respond(id, LeaseResponse::from(reported).with_warning(warning));
             // Only the release revealed this loss, so monitors do not know of it yet.
