@@ -29,9 +29,14 @@ public record RedisServer(Process process, int port) implements AutoCloseable {
 
   /** Deletes all locks, as a failover to a lagging replica does. */
   public void flush() {
+    send("FLUSHALL");
+  }
+
+  /** Returns the raw response to an inline command. */
+  public String send(String command) {
     try (Socket socket = new Socket("127.0.0.1", port)) {
-      socket.getOutputStream().write("FLUSHALL\r\nQUIT\r\n".getBytes(UTF_8));
-      socket.getInputStream().readAllBytes();
+      socket.getOutputStream().write((command + "\r\nQUIT\r\n").getBytes(UTF_8));
+      return new String(socket.getInputStream().readAllBytes(), UTF_8);
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }

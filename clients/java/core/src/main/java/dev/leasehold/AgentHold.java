@@ -61,6 +61,7 @@ final class AgentHold implements Hold {
   private volatile @Nullable Report report;
   private volatile long minHoldEnd;
   private volatile boolean isDowngraded;
+  private volatile boolean finishesJob;
 
   // These are used only under the lock.
   private long checkAt;
@@ -213,6 +214,11 @@ final class AgentHold implements Hold {
               earlier.run();
               callback.run();
             };
+  }
+
+  /** Sets whether the release says that the job of a ticket with {@code keepOnFailure} is done. */
+  void setFinishesJob(boolean finishes) {
+    finishesJob = finishes;
   }
 
   /** Sets the last step before the hold is detached, which may throw to keep it. */
@@ -682,7 +688,8 @@ final class AgentHold implements Hold {
       endGrace();
       reportEndSent();
       CompletableFuture<Outcome> outcome = new CompletableFuture<>();
-      connection.release(id, answer -> outcome.complete(onReleaseAnswer(answer, wasHeld)));
+      String request = "\"do\":\"release\",\"hold\":" + id + (finishesJob ? ",\"done\":true" : "");
+      connection.send(request, answer -> outcome.complete(onReleaseAnswer(answer, wasHeld)));
       return outcome;
     } finally {
       lock.unlock();
@@ -706,7 +713,10 @@ final class AgentHold implements Hold {
     claims.forEach(
         (each, claim) -> object.add(Json.quote(each) + ":" + Json.quote(claim.toString())));
     String cooldown = LockOptions.field("min_hold_ms", Math.max(minHoldEnd - Clock.now(), 0));
-    return client.free("\"instance\":" + Json.quote(instance) + ",\"claims\":" + object + cooldown);
+    String worker =
+        grant.has("worker") ? ",\"worker\":" + Json.quote(grant.text("worker", "")) : "";
+    return client.free(
+        "\"instance\":" + Json.quote(instance) + ",\"claims\":" + object + cooldown + worker);
   }
 
   private Outcome onReleaseAnswer(Message answer, boolean wasHeld) {

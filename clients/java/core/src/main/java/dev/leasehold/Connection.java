@@ -4,8 +4,8 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
 import java.util.Arrays;
-import java.util.Collection;
 import java.util.Map;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -64,6 +64,7 @@ final class Connection {
   private final CompletableFuture<Boolean> drained = new CompletableFuture<>();
   private volatile @Nullable Transport transport;
   private volatile @Nullable Throwable failure;
+  private volatile long longPollId;
   private volatile Message greeting = new Message(Map.of());
 
   /** Only the reader thread uses it. */
@@ -137,8 +138,14 @@ final class Connection {
     return watches;
   }
 
-  Collection<Call> calls() {
-    return calls.values();
+  /** Sends the one request that may stay unanswered while the connection is idle. */
+  void longPoll(String fields, Consumer<Message> onAnswer) {
+    longPollId = nextId();
+    send(longPollId, fields, new Call(Clock.NEVER, onAnswer));
+  }
+
+  boolean hasCalls() {
+    return calls.size() > (calls.containsKey(longPollId) ? 1 : 0);
   }
 
   Watchdog watchdog() {
@@ -272,6 +279,12 @@ final class Connection {
       return;
     }
     greeting = answer;
+
+    Callable<Credentials> provider = settings.credentials();
+    if (provider != null) {
+      new CredentialSupply(this, provider).supply();
+    }
+
     if (answer.has("default_store")) {
       background.warn(
           "no store is named, so locks exclude only this user's processes on this host;"

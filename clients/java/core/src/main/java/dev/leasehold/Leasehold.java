@@ -10,6 +10,7 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -231,16 +232,43 @@ public final class Leasehold implements AutoCloseable {
    *
    * @throws LockLostException if the lock has expired, or was released or revoked. Its {@code
    *     name()} is then empty
-   * @throws InvalidRequestException if this is no ticket, or this client holds it already
+   * @throws LockBusyException if another worker has the ticket
+   * @throws InvalidRequestException if this is no ticket
    * @throws UnavailableException if the store is down; this does not wait for it, so try again
    * @throws UnsupportedRequestException if the client has a fallback
    * @throws InterruptedException if the thread was interrupted; the ticket stays valid
    */
   public Hold resume(String ticket) throws InterruptedException {
+    return resume(ticket, ResumeOptions.defaults());
+  }
+
+  private AgentHold resume(String ticket, ResumeOptions options) throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
-    return new Resumption(client).await(Objects.requireNonNull(ticket));
+    return new Resumption(client, options).await(Objects.requireNonNull(ticket));
+  }
+
+  /**
+   * Resumes a ticket, calls {@code work}, and releases the lock. It fails as {@link
+   * #resume(String)} and {@link #withLock(String, LockOptions, Callable)} do. The options let it
+   * wait, and keep the ticket for a retry.
+   */
+  public <T extends @Nullable Object, E extends Exception> T withResumed(
+      String ticket, ResumeOptions options, HoldFunction<T, E> work)
+      throws E, InterruptedException {
+    try (AgentHold hold = resume(ticket, options);
+        Report.Scope scope = hold.enter()) {
+      hold.setFinishesJob(options.keepsOnFailure);
+
+      try {
+        hold.check(); // a listener may have blocked
+        return work.apply(hold);
+      } catch (Throwable failure) {
+        hold.setFinishesJob(false);
+        throw failure;
+      }
+    }
   }
 
   private static LockOptions bounded(LockOptions options) {
@@ -324,6 +352,7 @@ public final class Leasehold implements AutoCloseable {
     private @Nullable Path agent;
     private @Nullable Path program;
     private @Nullable Executor callbackExecutor;
+    private @Nullable Callable<Credentials> credentials;
 
     private Builder() {}
 
@@ -342,6 +371,15 @@ public final class Leasehold implements AutoCloseable {
     /** Uses no fallback, even if the agent has one. */
     public Builder noFallback() {
       fallback = "none";
+      return this;
+    }
+
+    /**
+     * Calls the provider on a background thread before the agent opens a connection to the store,
+     * as for a rotated password or an IAM token. If it throws, the previous credentials are used.
+     */
+    public Builder credentials(Callable<Credentials> provider) {
+      credentials = Objects.requireNonNull(provider);
       return this;
     }
 
@@ -390,8 +428,12 @@ public final class Leasehold implements AutoCloseable {
               + field("url", isMemory ? "memory:" + memory.group(2) : store)
               + fallbackField();
       Path binary = isChosen ? program : path("LEASEHOLD_PROGRAM");
-      Settings settings =
-          new Settings(hello + field("label", label), isMemory ? hello : null, socket, binary);
+
+      Callable<Credentials> provider = isMemory ? null : credentials;
+      String providerId = provider == null ? null : UUID.randomUUID().toString();
+      String ownHello = hello + field("label", label) + field("credentials", providerId);
+
+      Settings settings = new Settings(ownHello, isMemory ? hello : null, socket, binary, provider);
       return new Leasehold(new Client(settings, callbackExecutor));
     }
 

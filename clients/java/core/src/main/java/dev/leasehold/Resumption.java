@@ -14,12 +14,14 @@ final class Resumption {
 
   private final Client client;
   private final Connection connection;
+  private final ResumeOptions options;
   private final long id;
   private final long sent = Clock.now();
   private final CompletableFuture<AgentHold> result = new CompletableFuture<>();
   private volatile Message grant = Message.unavailable("");
 
-  Resumption(Client client) {
+  Resumption(Client client, ResumeOptions options) {
+    this.options = options;
     this.client = client;
     this.connection = client.connection();
     this.id = connection.nextId();
@@ -39,6 +41,10 @@ final class Resumption {
         throw hold.lossException();
       }
       return hold;
+    } catch (LockBusyException e) {
+      report.fail(
+          options.timeoutNanos == 0 ? LockListener.Failure.HELD : LockListener.Failure.TIMEOUT);
+      throw e;
     } catch (InterruptedException | RuntimeException e) {
       report.fail(e);
       throw e;
@@ -66,9 +72,10 @@ final class Resumption {
   }
 
   private AgentHold request(String ticket) throws InterruptedException {
-    String fields = "\"do\":\"resume\",\"ticket\":" + Json.quote(ticket);
+    String fields = "\"do\":\"resume\",\"ticket\":" + Json.quote(ticket) + options.fields();
     try {
-      connection.send(id, fields, new Connection.Call(0, this::onAnswer));
+      connection.send(
+          id, fields, new Connection.Call(Clock.after(sent, options.timeoutNanos), this::onAnswer));
       awaitOrCancel();
       return result.join();
     } catch (CompletionException e) {
@@ -83,7 +90,7 @@ final class Resumption {
   /** Returns once the result is complete. A hold that wins the race with an interrupt is kept. */
   private void awaitOrCancel() throws InterruptedException {
     try {
-      result.get(TIMEOUT_SECONDS, TimeUnit.SECONDS);
+      result.get(options.timeoutNanos / Clock.SECOND + TIMEOUT_SECONDS, TimeUnit.SECONDS);
     } catch (InterruptedException e) {
       if (cancel()) {
         throw e;
@@ -122,6 +129,8 @@ final class Resumption {
           isLost ? new LockLostException(answer.text("message", "")) : answer.toException());
     } else if (answer.has("token")) {
       onGrant(answer);
+    } else {
+      result.completeExceptionally(new LockBusyException("another worker has resumed this ticket"));
     }
   }
 

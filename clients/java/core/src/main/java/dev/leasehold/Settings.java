@@ -2,6 +2,7 @@ package dev.leasehold;
 
 import java.io.IOException;
 import java.nio.file.Path;
+import java.util.concurrent.Callable;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -11,7 +12,11 @@ import org.jspecify.annotations.Nullable;
  * @param memoryHello those without the label, if the client shares a {@link MemoryAgent}
  */
 record Settings(
-    String hello, @Nullable String memoryHello, @Nullable Path agent, @Nullable Path program) {
+    String hello,
+    @Nullable String memoryHello,
+    @Nullable Path agent,
+    @Nullable Path program,
+    @Nullable Callable<Credentials> credentials) {
   /** Returns the number after which the ids of a new connection begin. */
   long newIdRange() {
     return memoryHello == null ? 0 : MemoryAgent.newIdRange();

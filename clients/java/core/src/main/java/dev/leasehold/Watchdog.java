@@ -94,10 +94,10 @@ final class Watchdog {
   }
 
   private void superviseAgent(long now, long elapsed) {
-    if (endsWhenIdle && connection.holds().isEmpty() && connection.calls().isEmpty()) {
+    if (endsWhenIdle && connection.holds().isEmpty() && !connection.hasCalls()) {
       connection.end(LossReason.CLOSED, Message.unavailable("the client was closed"));
     }
-    if (hasHeard || (silence == 0 && connection.calls().isEmpty())) {
+    if (hasHeard || (silence == 0 && !connection.hasCalls())) {
       hasHeard = false;
       silence = 0;
       return;

@@ -10,6 +10,8 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.time.Duration;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 
 /** The driver for the client conformance suite, which clients/conformance/README.md describes. */
@@ -18,6 +20,7 @@ public final class Driver {
       new PrintStream(new FileOutputStream(FileDescriptor.out), true, UTF_8);
   private final Map<Long, Hold> holds = new ConcurrentHashMap<>();
   private final Map<Long, Thread> threads = new ConcurrentHashMap<>();
+  private final Map<Long, Job> jobs = new ConcurrentHashMap<>();
   private volatile String url;
   private volatile Leasehold locks;
 
@@ -77,6 +80,9 @@ public final class Driver {
         hold.check();
         return result("held") + timeLeft(hold);
       case "release":
+        if (jobs.containsKey(command.number("hold"))) {
+          return jobs.get(command.number("hold")).finish(command.has("throw"));
+        }
         try (hold) {
           if (Boolean.TRUE.equals(command.fields().get("throw"))) {
             throw new UserException();
@@ -87,9 +93,7 @@ public final class Driver {
         String ticket = hold.detach(Duration.ofMillis(command.number("ttl_ms")));
         return result("detached") + ",\"ticket\":" + Json.quote(ticket);
       case "resume":
-        Hold resumed = locks.resume(command.text("ticket"));
-        resumed.onLost(e -> reportLoss(command));
-        return keep(command, resumed);
+        return resume(command);
       case "cancel":
         threads.get(command.number("hold")).interrupt();
         return result("ok");
@@ -114,6 +118,59 @@ public final class Driver {
           default -> client.acquire(name, options);
         };
     return keep(command, hold);
+  }
+
+  private String resume(Message command) {
+    ResumeOptions waiting =
+        ResumeOptions.defaults().timeout(Duration.ofMillis(command.number("wait_ms")));
+    ResumeOptions options = command.has("keep_on_failure") ? waiting.keepOnFailure() : waiting;
+
+    Job job = new Job();
+    jobs.put(command.number("id"), job);
+    Threads.daemon("job", () -> job.run(command.text("ticket"), options)).start();
+
+    Hold hold = join(job.entered);
+    hold.onLost(e -> reportLoss(command));
+    return keep(command, hold);
+  }
+
+  /** A call of {@code withResumed}, whose work lasts until the command {@code release}. */
+  private final class Job {
+    final CompletableFuture<Hold> entered = new CompletableFuture<>();
+    final CompletableFuture<Boolean> fails = new CompletableFuture<>();
+    final CompletableFuture<String> outcome = new CompletableFuture<>();
+
+    void run(String ticket, ResumeOptions options) {
+      try {
+        outcome.complete(locks.withResumed(ticket, options, this::work));
+      } catch (UserException e) {
+        outcome.complete("thrown");
+      } catch (InterruptedException | RuntimeException e) {
+        entered.completeExceptionally(e);
+        outcome.completeExceptionally(e);
+      }
+    }
+
+    private String work(Hold hold) throws UserException {
+      entered.complete(hold);
+      if (fails.join()) {
+        throw new UserException();
+      }
+      return "released";
+    }
+
+    String finish(boolean withException) {
+      fails.complete(withException);
+      return result(join(outcome));
+    }
+  }
+
+  private static <T> T join(CompletableFuture<T> future) {
+    try {
+      return future.join();
+    } catch (CompletionException e) {
+      throw Threads.unwrap(e);
+    }
   }
 
   private void reportLoss(Message command) {

@@ -12,13 +12,18 @@ import io.micrometer.core.instrument.TimeGauge;
 import io.micrometer.core.instrument.Timer;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.composite.CompositeMeterRegistry;
+import java.lang.ref.WeakReference;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
+import java.util.WeakHashMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.stream.DoubleStream;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Micrometer meters for all locks of a client. In Prometheus they have the names, labels and
@@ -32,6 +37,12 @@ public final class LeaseholdMetrics implements MeterBinder {
           .mapToObj(seconds -> Duration.ofNanos(Math.round(seconds * 1e9)))
           .toArray(Duration[]::new);
 
+  /** The first instance that was bound to each registry. Its gauges keep it alive. */
+  private static final Map<MeterRegistry, WeakReference<LeaseholdMetrics>> FIRST =
+      new WeakHashMap<>();
+
+  private final WeakReference<Leasehold> client;
+  private final Set<Leasehold> observed = Collections.newSetFromMap(new WeakHashMap<>());
   private final CompositeMeterRegistry meters = new CompositeMeterRegistry();
   private final Map<List<String>, LongAdder> counters = new ConcurrentHashMap<>();
   private final Map<String, Timer> waits = new ConcurrentHashMap<>();
@@ -68,12 +79,31 @@ public final class LeaseholdMetrics implements MeterBinder {
     TimeGauge.builder("leasehold.mean.hold", this::meanHoldNanos, NANOSECONDS)
         .description("Mean time of all holds that ended")
         .register(meters);
-    locks.addListener(new Recorder());
+
+    client = new WeakReference<>(locks);
+    observe(locks);
   }
 
+  private synchronized void observe(@Nullable Leasehold locks) {
+    if (locks != null && observed.add(locks)) {
+      locks.addListener(new Recorder());
+    }
+  }
+
+  /** A registry keeps the first meter of each name, so a later instance counts into those. */
   @Override
   public void bindTo(MeterRegistry registry) {
-    meters.add(registry);
+    synchronized (FIRST) {
+      WeakReference<LeaseholdMetrics> known = FIRST.get(registry);
+      LeaseholdMetrics first = known == null ? null : known.get();
+
+      if (first != null && registry.find("leasehold.attempts").meter() != null) {
+        first.observe(client.get());
+      } else {
+        FIRST.put(registry, new WeakReference<>(this));
+        meters.add(registry);
+      }
+    }
   }
 
   private double successRatio() {
