@@ -2,8 +2,9 @@
 
 import { open } from "./agent.js";
 import { now } from "./clock.js";
+import { credentialsRequest, type CredentialProvider } from "./credentials.js";
 import type { Settings } from "./options.js";
-import { decode, encode, warnOf, type Message } from "./protocol.js";
+import { decode, encode, warn, warnOf, type Message } from "./protocol.js";
 import { Table } from "./table.js";
 import { defer, KeepAlive, Timer } from "./timers.js";
 import type { Receiver, Transport } from "./transport.js";
@@ -53,6 +54,8 @@ export class Connection implements Receiver {
   #pid: number | undefined;
   #failure: Message | undefined;
   #lastId = 0;
+  /** The request that waits until the agent wants credentials. It is no sign of use. */
+  #credentialsId = 0;
   #silentFor = 0;
   #idleFor = 0;
   #isStalled = false;
@@ -71,7 +74,21 @@ export class Connection implements Receiver {
       this.canDetach = answer.detach ?? false;
       this.#pid = answer.pid;
       warnOf(answer);
+      if (settings.credentials && !answer.error) void this.#supply(settings.credentials);
     });
+  }
+
+  async #supply(provider: CredentialProvider): Promise<void> {
+    const request = await credentialsRequest(provider);
+
+    this.#credentialsId = this.send(request, ({ error, message = "" }) => {
+      if (!error) void this.#supply(provider);
+      else if (!this.isRetired) warn(`the agent takes no credentials: ${message}`);
+    });
+  }
+
+  #hasCalls(): boolean {
+    return this.#calls.size > (this.#calls.get(this.#credentialsId) ? 1 : 0);
   }
 
   /** Sends a request, and returns its id. `onAnswer` is called once, and never synchronously. */
@@ -90,9 +107,9 @@ export class Connection implements Receiver {
     return id;
   }
 
-  /** Releases a hold, or cancels a wait or a watch. */
-  release(id: number, onAnswer: (answer: Message) => void = () => undefined): void {
-    this.#endRequest(id, '"do":"release"', onAnswer);
+  /** Releases a hold, or cancels a wait or a watch. `isDone` is for `keepOnFailure`. */
+  release(id: number, onAnswer: (answer: Message) => void = () => undefined, isDone = false): void {
+    this.#endRequest(id, isDone ? '"do":"release","done":true' : '"do":"release"', onAnswer);
   }
 
   /** Cancels a `resume`. A store never shortens a lease, so the shortest TTL changes nothing. */
@@ -193,7 +210,7 @@ export class Connection implements Receiver {
 
   #beat(): void {
     this.#heartbeat.start(HEARTBEAT);
-    if (this.#calls.size > 0 || this.#keepAlive.isActive) this.#watchAgent();
+    if (this.#hasCalls() || this.#keepAlive.isActive) this.#watchAgent();
     if (this.#closesWhenIdle && this.#isUnused() && ++this.#idleFor > IDLE_AFTER) this.retire();
     for (const subscriber of this.subscribers.values()) subscriber.onHeartbeat?.();
   }
@@ -214,7 +231,7 @@ export class Connection implements Receiver {
   }
 
   #isUnused(): boolean {
-    return this.#calls.size === 0 && this.subscribers.size === 0;
+    return !this.#hasCalls() && this.subscribers.size === 0;
   }
 
   #close(why: string): void {

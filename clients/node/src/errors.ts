@@ -8,10 +8,14 @@ export class BusyError extends LockError {
   override name = "BusyError";
 
   constructor(
-    /** The name of the lock. */
+    /** The name of the lock. It is empty for `resume`. */
     readonly lock: string,
   ) {
-    super(`the lock ${JSON.stringify(lock)} was held by others until the timeout`);
+    super(
+      lock
+        ? `the lock ${JSON.stringify(lock)} was held by others until the timeout`
+        : "another worker has resumed this ticket",
+    );
   }
 }
 

@@ -28,6 +28,8 @@ export class Hold implements Held, Subscriber {
   tokens: Record<string, bigint> = {};
   claim = "";
   report: Report | undefined;
+  /** Whether it was resumed with `keepOnFailure`, and its callback has not failed. */
+  finishesJob = false;
 
   readonly #connection: Connection;
   readonly #session: Session;
@@ -270,7 +272,8 @@ export class Hold implements Held, Subscriber {
       const waits = this.#loss?.reason !== "expired";
       if (waits) connection.ref();
       else resolve();
-      connection.release(this.#id, (answer) => {
+
+      const onAnswer = (answer: Message): void => {
         if (waits) connection.unref();
         warnOf(answer);
         if (answer.for_ms === 0 && now() < this.#deadline) {
@@ -281,7 +284,8 @@ export class Hold implements Held, Subscriber {
         }
         this.report?.end(answer);
         resolve();
-      });
+      };
+      connection.release(this.#id, onAnswer, this.finishesJob && !this.#loss);
     }));
   }
 
@@ -299,7 +303,8 @@ export class Hold implements Held, Subscriber {
     if (!instance) return;
     const claims = this.#claims ?? { [this.name]: this.claim };
     const cooldown = Math.max(Math.ceil(this.#minHoldAt - now()), 0);
-    await this.#session.free({ instance, claims, min_hold_ms: cooldown });
+    const worker = typeof this.#terms === "string" ? undefined : this.#terms.worker;
+    await this.#session.free({ instance, claims, worker, min_hold_ms: cooldown });
   }
 
   #isOver(): boolean {

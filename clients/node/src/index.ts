@@ -1,6 +1,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 export type { ClaimInfo, LockInfo } from "./claims.js";
+export type { CredentialProvider, Credentials } from "./credentials.js";
 export {
   BusyError,
   InvalidRequestError,
@@ -17,4 +18,4 @@ export type { Held } from "./held.js";
 export type { Attempt, FailureCause, LockListener } from "./listener.js";
 export type { Election, Lock, Work } from "./lock.js";
 export { connect, type Locks } from "./locks.js";
-export type { ConnectOptions, LockOptions } from "./options.js";
+export type { ConnectOptions, LockOptions, ResumeOptions } from "./options.js";

@@ -79,6 +79,8 @@ export async function perform<T>(work: Work<T>, hold: Hold, connection: Connecti
   try {
     result = await (hold.report ? hold.report.perform(work, hold) : work(hold));
   } catch (error) {
+    hold.finishesJob = false;
+
     // Node's own functions wrap the reason of a signal in an `AbortError`.
     const { name, cause } = Object(error) as Partial<Error>;
     throw hold.loss && name === "AbortError" && cause === hold.loss ? hold.loss : error;

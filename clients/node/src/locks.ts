@@ -5,9 +5,9 @@ import { readLock, type LockInfo, type WireLock } from "./claims.js";
 import { InvalidRequestError } from "./errors.js";
 import type { Held } from "./held.js";
 import { Election, Lock, perform, type Work } from "./lock.js";
-import { abortSignal, count, flag, invalid, object, settingsOf, text } from "./options.js";
-import type { ConnectOptions, LockOptions } from "./options.js";
-import { encode, nameOfSet } from "./protocol.js";
+import { count, flag, invalid, object, settingsOf, text } from "./options.js";
+import type { ConnectOptions, LockOptions, ResumeOptions } from "./options.js";
+import { nameOfSet } from "./protocol.js";
 import { resume } from "./resume.js";
 import { Session } from "./session.js";
 
@@ -51,15 +51,15 @@ export class Locks implements AsyncDisposable {
    * Takes over the lock that {@link Held.detach} has returned `ticket` for, and renews it.
    *
    * With `work`, it runs that and releases the lock, as {@link using} does. Rejects with a
-   * `LostError` if the lock has expired, or was released or revoked. After an abort or a timeout,
-   * the ticket stays valid.
+   * `BusyError` if another worker has the ticket, and with a `LostError` if the lock has expired,
+   * or was released or revoked. After an abort or a timeout, the ticket stays valid.
    */
-  resume(ticket: string, options?: Pick<LockOptions, "signal">): Promise<Held>;
+  resume(ticket: string, options?: Omit<ResumeOptions, "keepOnFailure">): Promise<Held>;
   resume<T>(ticket: string, work: Work<T>): Promise<T>;
-  resume<T>(ticket: string, options: Pick<LockOptions, "signal">, work: Work<T>): Promise<T>;
+  resume<T>(ticket: string, options: ResumeOptions, work: Work<T>): Promise<T>;
   async resume<T>(
     ticket: string,
-    first: LockOptions | Work<T> = {},
+    first: ResumeOptions | Work<T> = {},
     second?: Work<T>,
   ): Promise<T | Held> {
     const isLast = typeof first === "function";
@@ -67,13 +67,14 @@ export class Locks implements AsyncDisposable {
       throw invalid("the last argument", "the callback", second);
     }
     const work = isLast ? first : second;
-    const { signal, ...rest } = isLast ? {} : object(first);
-    for (const key of Object.keys(rest)) {
-      throw new InvalidRequestError(`resume() has no option '${key}'`);
+    const options = isLast ? {} : object(first);
+    if (options.keepOnFailure && !work) {
+      throw new InvalidRequestError(
+        "keepOnFailure needs a callback, to learn whether the job fails",
+      );
     }
-    if (signal !== undefined) abortSignal(signal);
-    const fields = encode({ do: "resume", ticket: text("the ticket", ticket) });
-    return await resume<T | Held>(this.#session, { fields, signal }, (hold, connection) =>
+
+    return await resume<T | Held>(this.#session, ticket, options, (hold, connection) =>
       work ? perform(work, hold, connection) : hold,
     );
   }

@@ -27,8 +27,8 @@ const LOSS_CAUSES = new Map<string | undefined, string>([
   ["other", "other"],
 ]);
 
-/** Listeners share the counts of a provider, which would keep only one value of each series. */
-const metricsByProvider = new WeakMap<api.MeterProvider, Metrics>();
+/** A provider keeps one value of each gauge, so all copies of this module share its instruments. */
+const METRICS = Symbol.for("leasehold-lock.metrics");
 
 /** Returns a listener for `connect(url, { listener })` that reports spans and metrics. */
 export function openTelemetry(options: OpenTelemetryOptions = {}): LockListener {
@@ -113,23 +113,21 @@ function attributesOf({ names, kind, token }: Attempt): api.Attributes {
   return attributes;
 }
 
-function metricsOf(provider: api.MeterProvider): Metrics {
-  let known = metricsByProvider.get(provider);
-  if (!known) metricsByProvider.set(provider, (known = new Metrics(provider.getMeter(SCOPE))));
-  return known;
+function metricsOf(provider: api.MeterProvider & { [METRICS]?: Metrics }): Metrics {
+  return (provider[METRICS] ??= new Metrics(provider.getMeter(SCOPE)));
 }
 
-/** The counters are observable: each series exists from the start, and an event costs little. */
 class Metrics {
-  #attempts = 0;
-  #finished = 0;
-  #grants = 0;
-  #ended = 0;
-  #detached = 0;
-  #holdSeconds = 0;
-  readonly #failures = zeros([...EXPECTED_FAILURES, ...ERRORS]);
-  readonly #releases = zeros(["released", "unknown"]);
-  readonly #losses = zeros([...LOSS_CAUSES.values()]);
+  /** The terms of the two gauges. */
+  readonly #totals = { finished: 0, granted: 0, ended: 0, holdSeconds: 0 };
+  readonly #attempts: api.Counter;
+  readonly #grants: api.Counter;
+  readonly #failures: api.Counter;
+  readonly #releases: api.Counter;
+  readonly #losses: api.Counter;
+  readonly #detached: api.Counter;
+  readonly #waiting: api.UpDownCounter;
+  readonly #held: api.UpDownCounter;
   readonly #waitTimes: api.Histogram;
   readonly #holdTimes: api.Histogram;
   readonly #releaseTimes: api.Histogram;
@@ -145,59 +143,75 @@ class Metrics {
     this.#holdTimes = histogram("hold", "From the grant to the release, loss or detach");
     this.#releaseTimes = histogram("release", "From a release to its confirmation");
 
-    const observe =
-      (kind: "Counter" | "UpDownCounter" | "Gauge") =>
-      (name: string, description: string, callback: api.ObservableCallback): void => {
-        const options = { description, unit: name.endsWith(".seconds") ? "s" : "" };
-        meter[`createObservable${kind}`](`leasehold.${name}`, options).addCallback(callback);
-      };
-    const [count, level, gauge] = [observe("Counter"), observe("UpDownCounter"), observe("Gauge")];
-    count("attempts", "Attempts to acquire", (it) => it.observe(this.#attempts));
-    count("grants", "Attempts that were granted", (it) => it.observe(this.#grants));
-    count("failures", "Attempts that were not granted", by("cause", this.#failures));
-    count("releases", "Holds that were released", by("answer", this.#releases));
-    count("losses", "Holds that were lost", by("cause", this.#losses));
-    count("detached", "Holds that were detached", (it) => it.observe(this.#detached));
-    level("waiting", "Attempts in progress", (it) => it.observe(this.#attempts - this.#finished));
-    level("held", "Current holds", (it) => it.observe(this.#grants - this.#ended));
-    gauge("success.ratio", "Share of finished attempts granted", (it) =>
-      it.observe(this.#finished ? this.#grants / this.#finished : 1),
-    );
-    gauge("mean.hold.seconds", "Mean time of finished holds", (it) =>
-      it.observe(this.#holdSeconds / Math.max(this.#ended, 1)),
-    );
+    const counter = (name: string, description: string, series?: api.Attributes[]): api.Counter =>
+      startAtZero(meter.createCounter(`leasehold.${name}`, { description }), series);
+    const failures = by("cause", [...EXPECTED_FAILURES, ...ERRORS]);
+    const answers = by("answer", ["released", "unknown"]);
+    this.#attempts = counter("attempts", "Attempts to acquire");
+    this.#grants = counter("grants", "Attempts that were granted");
+    this.#failures = counter("failures", "Attempts that were not granted", failures);
+    this.#releases = counter("releases", "Holds that were released", answers);
+    this.#losses = counter("losses", "Holds that were lost", by("cause", LOSS_CAUSES.values()));
+    this.#detached = counter("detached", "Holds that were detached");
+
+    const level = (name: string, description: string): api.UpDownCounter =>
+      startAtZero(meter.createUpDownCounter(`leasehold.${name}`, { description }));
+    this.#waiting = level("waiting", "Attempts in progress");
+    this.#held = level("held", "Current holds");
+
+    const totals = this.#totals;
+    meter
+      .createObservableGauge("leasehold.success.ratio", {
+        description: "Share of finished attempts granted",
+      })
+      .addCallback((it) => it.observe(totals.finished ? totals.granted / totals.finished : 1));
+    meter
+      .createObservableGauge("leasehold.mean.hold.seconds", {
+        description: "Mean time of finished holds",
+        unit: "s",
+      })
+      .addCallback((it) => it.observe(totals.holdSeconds / Math.max(totals.ended, 1)));
   }
 
   onAttempt(): void {
-    this.#attempts++;
+    this.#attempts.add(1);
+    this.#waiting.add(1);
   }
 
   onWaitEnded({ outcome, waitTime }: Attempt): void {
-    this.#finished++;
-    if (outcome === "granted") this.#grants++;
-    else increment(this.#failures, outcome);
+    this.#totals.finished++;
+    this.#waiting.add(-1);
     this.#waitTimes.record(waitTime / 1000, { outcome });
+
+    if (outcome === "granted") {
+      this.#totals.granted++;
+      this.#grants.add(1);
+      this.#held.add(1);
+    } else {
+      this.#failures.add(1, { cause: outcome });
+    }
   }
 
   onEnded({ outcome, reason, holdTime, releaseTime }: Attempt): void {
-    this.#ended++;
-    this.#holdSeconds += holdTime / 1000;
-    if (outcome === "lost") increment(this.#losses, LOSS_CAUSES.get(reason) ?? "other");
-    else if (outcome === "detached") this.#detached++;
-    else increment(this.#releases, releaseTime === undefined ? "unknown" : "released");
+    this.#totals.ended++;
+    this.#totals.holdSeconds += holdTime / 1000;
+    this.#held.add(-1);
     this.#holdTimes.record(holdTime / 1000);
+
+    if (outcome === "lost") this.#losses.add(1, { cause: LOSS_CAUSES.get(reason) ?? "other" });
+    else if (outcome === "detached") this.#detached.add(1);
+    else this.#releases.add(1, { answer: releaseTime === undefined ? "unknown" : "released" });
+
     if (releaseTime !== undefined) this.#releaseTimes.record(releaseTime / 1000);
   }
 }
 
-function zeros(keys: string[]): Map<string, number> {
-  return new Map(keys.map((key) => [key, 0]));
+/** An alert sees the first increase of a series only if that exists before. */
+function startAtZero(counter: api.Counter, series: api.Attributes[] = [{}]): api.Counter {
+  for (const attributes of series) counter.add(0, attributes);
+  return counter;
 }
 
-function increment(counts: Map<string, number>, key: string): void {
-  counts.set(key, (counts.get(key) ?? 0) + 1);
-}
-
-function by(label: string, counts: Map<string, number>): api.ObservableCallback {
-  return (result) => counts.forEach((count, key) => result.observe(count, { [label]: key }));
+function by(label: string, values: Iterable<string>): api.Attributes[] {
+  return Array.from(values, (value) => ({ [label]: value }));
 }

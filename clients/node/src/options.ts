@@ -2,6 +2,7 @@
 
 import { basename, isAbsolute, resolve, sep } from "node:path";
 import { inspect } from "node:util";
+import { idOf, type CredentialProvider } from "./credentials.js";
 import { InvalidRequestError } from "./errors.js";
 import type { LockListener } from "./listener.js";
 
@@ -16,6 +17,30 @@ export interface ConnectOptions {
   program?: string | undefined;
   /** Observes all locks of this client. `leasehold-lock/opentelemetry` provides one. */
   listener?: LockListener | undefined;
+  /** Is called before the agent opens a connection to the store, as for a rotated password. */
+  credentials?: CredentialProvider | undefined;
+}
+
+export interface ResumeOptions {
+  /** How many milliseconds to wait for another worker, and for a store that is down. Default: 0. */
+  timeout?: number | undefined;
+  /** Cancels the wait. The ticket stays valid. */
+  signal?: AbortSignal | undefined;
+  /** Keeps the ticket valid for a retry if the callback throws or the process dies. */
+  keepOnFailure?: boolean | undefined;
+}
+
+/** @internal Leaves out the defaults, since an agent of 0.3.0 rejects these fields. */
+export function resumeFieldsOf(options: ResumeOptions): string {
+  const { timeout = 0, signal, keepOnFailure = false, ...rest } = object(options);
+  for (const key of Object.keys(rest)) {
+    throw new InvalidRequestError(`resume() has no option ${inspect(key)}`);
+  }
+  if (signal !== undefined) abortSignal(signal);
+
+  const wait = limit("timeout", timeout) ?? Number.MAX_SAFE_INTEGER;
+  const keep = flag("keepOnFailure", keepOnFailure);
+  return field("wait_ms", wait || undefined) + field("keep_on_failure", keep || undefined);
 }
 
 /** All durations are in milliseconds. */
@@ -73,12 +98,16 @@ export interface Settings {
   program: string | undefined;
   /** The URL in its normal form, if the store is the memory of a private agent. */
   memory: string | undefined;
+  credentials: CredentialProvider | undefined;
   hello: { label: string | undefined; [field: string]: unknown };
 }
 
 /** @internal */
 export function settingsOf(url: unknown, options: ConnectOptions): Settings {
-  const { fallback, label, agent, program, listener, ...rest } = object(options);
+  const { fallback, label, agent, program, listener, credentials, ...rest } = object(options);
+  if (credentials !== undefined && typeof credentials !== "function") {
+    throw new InvalidRequestError("credentials must be a function that returns the password");
+  }
   if (listener !== undefined && typeof listener !== "object") {
     throw invalid("listener", "an object such as openTelemetry()", listener);
   }
@@ -93,7 +122,9 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
     socket: socket && resolve(socket),
     program: binary && basename(binary) !== binary ? resolve(binary) : binary,
     memory: socket ? undefined : memoryOf(store ?? ""),
+    credentials,
     hello: {
+      credentials: credentials && idOf(credentials),
       pid: process.pid,
       program: basename(process.argv[1] ?? "") || "node",
       url: store && absolute(store),

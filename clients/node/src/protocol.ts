@@ -21,6 +21,7 @@ export interface Message {
   claim?: string;
   claims?: Record<string, string>;
   ticket?: string;
+  worker?: string;
   name?: string;
   names?: string[];
   permits?: [number, number];
@@ -106,8 +107,8 @@ export function warnOf(answer: Message): void {
 
 const warned = new Set<string>();
 
-/** Each new agent repeats its warnings about the store. */
-function warnOnce(text: string): void {
+/** For warnings that recur, as those about the store do with each new agent. */
+export function warnOnce(text: string): void {
   if (!warned.has(text)) warn(text);
   warned.add(text);
 }

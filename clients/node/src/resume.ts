@@ -1,21 +1,28 @@
 // Takes over a lock that was detached, possibly by another process.
 
 import type { Connection } from "./connection.js";
-import { LostError } from "./errors.js";
+import { BusyError, LostError } from "./errors.js";
 import { Hold, LEAST_LEFT } from "./hold.js";
 import { causeOf, Report } from "./listener.js";
-import { cannotDetach, errorOf, warnOf, type Message } from "./protocol.js";
+import { resumeFieldsOf, text, type ResumeOptions } from "./options.js";
+import { cannotDetach, encode, errorOf, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 
 /** Resolves with the result of `onGrant`, which is called in the turn of the last look at the deadline. */
 export async function resume<T>(
   session: Session,
-  { fields, signal }: { fields: string; signal: AbortSignal | undefined },
+  ticket: string,
+  options: ResumeOptions,
   onGrant: (hold: Hold, connection: Connection) => T | Promise<T>,
 ): Promise<T> {
+  const fields =
+    encode({ do: "resume", ticket: text("the ticket", ticket) }) + resumeFieldsOf(options);
+  const { signal, timeout, keepOnFailure = false } = options;
   signal?.throwIfAborted();
+
   const connection = session.connection();
   const hold = new Hold("", connection, session);
+  hold.finishesJob = keepOnFailure;
   let cancelled: { reason: unknown } | undefined;
   let wake: ((answer: Message) => void) | undefined;
   const stopListening = session.onCancel(signal, (reason) => {
@@ -34,6 +41,10 @@ export async function resume<T>(
     if (cancelled) throw cancelled.reason;
     if (answer.error) throw failureOf(answer, connection);
     session.link.hasSeenStore = true;
+    if (!answer.token) {
+      report?.fail(timeout ? "timeout" : "held");
+      throw new BusyError("");
+    }
     if (hold.knownLeft === 0) {
       throw hold.loss ?? new LostError(hold.name, "expired", "it expired before it could be used");
     }

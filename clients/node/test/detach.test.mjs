@@ -123,3 +123,11 @@ test("a release frees the locks of a killed agent, even if the event loop has no
   await assert.rejects(cooling.release(), LostError);
   assert.equal((await rival.inspect("cooling")).holders[0].state, "cooldown");
 });
+
+test("keepOnFailure needs a callback, since `await using` cannot see an error", async () => {
+  const ticket = await locks.using("kept", (lock) => lock.detach(600_000));
+
+  await assert.rejects(locks.resume(ticket, { keepOnFailure: true }), /needs a callback/);
+
+  await (await locks.resume(ticket, { keepOnFailure: false, timeout: Infinity })).release();
+});

@@ -82,7 +82,10 @@ const commands = {
     return { result: "detached", ticket: await holds.get(hold).held.detach(ttl_ms) };
   },
 
-  resume: (command) => enter(command, (work) => locks.resume(command.ticket, work)),
+  resume(command) {
+    const options = { timeout: command.wait_ms, keepOnFailure: command.keep_on_failure };
+    return enter(command, (work) => locks.resume(command.ticket, options, work));
+  },
 
   status({ hold, block_ms }) {
     if (block_ms) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, block_ms);

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import fs from "node:fs";
+import { createRequire } from "node:module";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
@@ -309,4 +310,19 @@ test("a listener can neither repeat the work nor hide its error", async () => {
 
   assert.equal(calls, 1);
   assert.throws(() => connect(url, { listener: openTelemetry }), InvalidRequestError);
+});
+
+test("the counters go on after a reload of the module", async () => {
+  const require = createRequire(import.meta.url);
+  const reader = new PrometheusExporter({ preventServerStart: true });
+  const meterProvider = new MeterProvider({ readers: [reader] });
+
+  for (const grants of [1, 2, 3]) {
+    delete require.cache[require.resolve("leasehold-lock/opentelemetry")];
+    const listener = require("leasehold-lock/opentelemetry").openTelemetry({ meterProvider });
+
+    const seen = await connect(url, { listener }).using("reloaded", () => scrape(reader));
+
+    assert.deepEqual([seen.grants_total, seen.held], [grants, 1]);
+  }
 });

@@ -1,0 +1,40 @@
+// Fetches the credentials that the agent needs for a new connection to the store.
+
+import { randomUUID } from "node:crypto";
+import { encode, warnOnce } from "./protocol.js";
+
+/** A password or a token, not percent-encoded, and optionally a user instead of the URL's. */
+export type Credentials = string | { user?: string | undefined; password: string };
+
+export type CredentialProvider = () => Credentials | PromiseLike<Credentials>;
+
+const ids = new WeakMap<CredentialProvider, string>();
+
+/** @internal Clients with the same provider have the same settings, and so share an agent. */
+export function idOf(provider: CredentialProvider): string {
+  const id = ids.get(provider) ?? randomUUID();
+  ids.set(provider, id);
+  return id;
+}
+
+/** @internal Never rejects. After a failure it has no password, so the agent keeps the last one. */
+export async function credentialsRequest(provider: CredentialProvider): Promise<string> {
+  const request = { do: "credentials", wait: true };
+
+  try {
+    return encode({ ...request, ...fieldsOf(await provider()) });
+  } catch (error) {
+    warnOnce(`the credential provider has failed: ${String(error)}`);
+    return encode(request);
+  }
+}
+
+function fieldsOf(result: unknown): object {
+  if (typeof result === "string") return { password: result };
+
+  const { user, password } = Object(result) as Record<string, unknown>;
+  if (typeof password !== "string" || (user !== undefined && typeof user !== "string")) {
+    throw new TypeError("it must return a password, or { user, password }");
+  }
+  return { user, password };
+}
