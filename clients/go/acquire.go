@@ -85,6 +85,10 @@ func (a *acquisition) take(ctx context.Context) (*Hold, error) {
 }
 
 func (a *acquisition) run(ctx context.Context) (*Hold, error) {
+	if a.request.Ticket != nil {
+		return a.resume(ctx)
+	}
+
 	if a.stale == 0 { // otherwise the timeout is running
 		a.began = now()
 		a.until = min(a.began+a.timeout, never)
@@ -117,7 +121,7 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, err := a.client.connection()
+	conn, err := a.client.connection(ctx)
 	if err != nil {
 		return nil, a.backOff(ctx, err, false)
 	}

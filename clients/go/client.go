@@ -13,6 +13,7 @@ package leasehold
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"log/slog"
 	"net/url"
 	"os"
@@ -27,10 +28,11 @@ import (
 type Client struct {
 	link *link
 	// label is sent with each acquire, if the link does not have it.
-	label    string
-	logger   *slog.Logger
-	listener Listener
-	closed   chan struct{}
+	label       string
+	logger      *slog.Logger
+	listener    Listener
+	credentials CredentialProvider
+	closed      chan struct{}
 
 	hasSeenStore atomic.Bool
 	warnOnce     sync.Once
@@ -64,7 +66,14 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 	} else {
 		hello.Fallback = fallback
 	}
-	client := &Client{link: joinLink(hello, endpoint), logger: config.logger, listener: config.listener, closed: newSignal()}
+	if config.credentials != nil {
+		hello.Credentials = rand.Text()
+	}
+
+	client := &Client{
+		link: joinLink(hello, endpoint), closed: newSignal(),
+		logger: config.logger, listener: config.listener, credentials: config.credentials,
+	}
 	if client.link.hello.Label == "" {
 		client.label = config.label
 	}
@@ -167,11 +176,29 @@ func (c *Client) Close() error {
 }
 
 // connection returns the connection to the agent, and opens one if there is none.
-func (c *Client) connection() (*connection, error) {
+func (c *Client) connection(ctx context.Context) (*connection, error) {
 	if isClosed(c.closed) {
 		return nil, ErrClosed
 	}
-	return c.link.connection(c)
+	if conn := c.link.current(); conn != nil {
+		return conn, nil
+	}
+
+	// Unpacking the embedded binary takes a while. If ctx is done first, it goes on for the next call.
+	var conn *connection
+	opened := make(chan error, 1)
+	go func() {
+		var err error
+		conn, err = c.link.connection(c)
+		opened <- err
+	}()
+
+	select {
+	case err := <-opened:
+		return conn, err
+	case <-ctx.Done():
+		return nil, contextError(ctx)
+	}
 }
 
 func (c *Client) warnOfDefaultStore() {

@@ -55,7 +55,7 @@ func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool
 	if err != nil {
 		return false, err
 	}
-	conn, err := e.client.connection()
+	conn, err := e.client.connection(ctx)
 	if err != nil {
 		return false, err
 	}

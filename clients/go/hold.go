@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -31,6 +32,12 @@ type Hold struct {
 
 	releaseOnce sync.Once
 	releaseErr  error
+	// finishesJob is true for a resume with WithKeepOnFailure whose work has not failed.
+	finishesJob atomic.Bool
+
+	// detaching is locked while a Detach is in progress, and guards hasTicket.
+	detaching sync.Mutex
+	hasTicket bool
 
 	mu                        sync.Mutex
 	state                     state
@@ -140,10 +147,21 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 	if h.report != nil {
 		inner.values = h.report.workValues(ctx)
 	}
-	stop := context.AfterFunc(h.userCtx.Context, func() { inner.cancel(context.Cause(h.ctx.Context)) })
+	inner.outlivesDetach = true
+	stop := context.AfterFunc(h.userCtx.Context, func() {
+		if !h.isHandedOver() {
+			inner.cancel(context.Cause(h.ctx.Context))
+		}
+	})
+
+	hasSucceeded := false // also after a panic
 	defer func() {
 		stop()
 		inner.cancel(nil)
+		if !hasSucceeded {
+			h.finishesJob.Store(false)
+		}
+
 		if lost := h.Release(); err == nil {
 			err = lost
 		} else if lost != nil && !errors.Is(err, lost) {
@@ -153,7 +171,10 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 	if err := h.Check(); err != nil {
 		return err
 	}
-	return work(&inner, h)
+
+	err = work(&inner, h)
+	hasSucceeded = err == nil
+	return err
 }
 
 // Downgrade turns a write lock into a read lock, or keeps one permit of a semaphore, without letting
@@ -215,6 +236,8 @@ type holdContext struct {
 	cancel context.CancelCauseFunc
 	hold   *Hold
 	values context.Context // from the listener, or nil
+	// outlivesDetach is true for the context of Do, whose work still has to enqueue the ticket.
+	outlivesDetach bool
 }
 
 func (h *Hold) newContext(parent context.Context) holdContext {
@@ -232,8 +255,14 @@ func (c *holdContext) Value(key any) any {
 }
 
 func (c *holdContext) Err() error {
-	if c.Context.Err() == nil && c.hold.Check() != nil {
+	if c.Context.Err() == nil && c.hold.Check() != nil && !c.isSparedByDetach() {
 		c.cancel(context.Cause(c.hold.ctx.Context))
 	}
 	return c.Context.Err()
+}
+
+func (c *holdContext) isSparedByDetach() bool {
+	c.hold.mu.Lock()
+	defer c.hold.mu.Unlock()
+	return c.outlivesDetach && c.hold.isDetached
 }

@@ -103,7 +103,7 @@ func (c *Client) ask(ctx context.Context, r request, attempts int) *answer {
 		if err := ctx.Err(); err != nil {
 			return &answer{err: err}
 		}
-		conn, err := c.connection()
+		conn, err := c.connection(ctx)
 		if err != nil {
 			return &answer{err: err}
 		}

@@ -32,7 +32,7 @@ func joinLink(hello request, endpoint endpoint) *link {
 	l := &link{hello: hello, endpoint: endpoint}
 	scheme, name, _ := strings.Cut(strings.TrimSpace(hello.URL), ":")
 	if strings.EqualFold(scheme, "memory") && endpoint.socket == "" {
-		l.hello.Label = ""
+		l.hello.Label, l.hello.Credentials = "", ""
 		shared, _ := memoryLinks.LoadOrStore(memoryKey{endpoint, name, hello.Fallback}, l)
 		l = shared.(*link)
 	}
@@ -45,6 +45,19 @@ func (l *link) leave() {
 	l.closeIfUnused()
 }
 
+// current returns the open connection, or nil if finding out would mean waiting.
+func (l *link) current() *connection {
+	if !l.mu.TryLock() {
+		return nil
+	}
+	defer l.mu.Unlock()
+
+	if l.conn == nil || isClosed(l.conn.ended) {
+		return nil
+	}
+	return l.conn
+}
+
 // connection returns the connection to the agent, and opens one for user if there is none.
 func (l *link) connection(user *Client) (*connection, error) {
 	l.mu.Lock()
@@ -55,6 +68,10 @@ func (l *link) connection(user *Client) (*connection, error) {
 			return nil, err
 		}
 		l.conn = conn
+
+		if l.hello.Credentials != "" {
+			go user.supplyCredentials(conn)
+		}
 	}
 	return l.conn, nil
 }

@@ -12,6 +12,7 @@ type clientConfig struct {
 	socket, program, fallback, label string
 	logger                           *slog.Logger
 	listener                         Listener
+	credentials                      CredentialProvider
 }
 
 // WithAgent uses the shared agent that listens at socket, on Windows a named pipe. The default
@@ -47,6 +48,12 @@ func WithLogger(logger *slog.Logger) ClientOption {
 // has at most one.
 func WithListener(listener Listener) ClientOption {
 	return func(c *clientConfig) { c.listener = listener }
+}
+
+// WithCredentials calls provider before the agent opens a connection to the store, as for a rotated
+// password or an IAM token. If it fails, a warning is logged and the previous credentials are used.
+func WithCredentials(provider CredentialProvider) ClientOption {
+	return func(c *clientConfig) { c.credentials = provider }
 }
 
 // An Option configures one acquire, of any kind of lock.
@@ -131,6 +138,17 @@ func WithShared(shared bool) Option {
 			a.invalid = errorf(ErrInvalid, "WithShared applies only to LockAll; use ReadLock or WriteLock")
 		}
 		a.request.Shared = &shared
+	}
+}
+
+// WithKeepOnFailure makes [Client.DoResumed] keep the ticket valid for a retry if the work returns an
+// error or panics, or if this process dies. By default, the lock is released then.
+func WithKeepOnFailure() Option {
+	return func(a *acquisition) {
+		if a.request.Ticket == nil {
+			a.invalid = errorf(ErrInvalid, "WithKeepOnFailure applies only to DoResumed")
+		}
+		a.request.KeepOnFailure = true
 	}
 }
 

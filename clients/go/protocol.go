@@ -16,31 +16,34 @@ const (
 
 // A request is a message to the agent, without its id. docs/internals/protocol.md describes the protocol.
 type request struct {
-	Do         string   `json:"do"`
-	Hold       uint64   `json:"hold,omitempty"`
-	Name       *string  `json:"name,omitempty"`
-	Names      []string `json:"names,omitempty"`
-	Permits    any      `json:"permits,omitempty"` // two numbers for acquire, one for resize
-	Shared     *bool    `json:"shared,omitempty"`
-	Wait       *int64   `json:"wait_ms,omitempty"`
-	TTL        int64    `json:"ttl_ms,omitempty"`
-	MaxHold    *int64   `json:"max_hold_ms,omitempty"`
-	MinHold    *int64   `json:"min_hold_ms,omitempty"`
-	LockDelay  int64    `json:"lock_delay_ms,omitempty"`
-	Silence    int64    `json:"silence_ms,omitempty"`
-	Replicas   int      `json:"replicas,omitempty"`
-	Fsync      bool     `json:"fsync,omitempty"`
-	Label      string   `json:"label,omitempty"`
-	Version    int      `json:"version,omitempty"`
-	PID        int      `json:"pid,omitempty"`
-	Program    string   `json:"program,omitempty"`
-	URL        string   `json:"url,omitempty"`
-	Fallback   string   `json:"fallback,omitempty"`
-	NoFallback bool     `json:"no_fallback,omitempty"`
+	Do          string   `json:"do"`
+	Hold        uint64   `json:"hold,omitempty"`
+	Name        *string  `json:"name,omitempty"`
+	Names       []string `json:"names,omitempty"`
+	Permits     any      `json:"permits,omitempty"` // two numbers for acquire, one for resize
+	Shared      *bool    `json:"shared,omitempty"`
+	Wait        *int64   `json:"wait_ms,omitempty"`
+	TTL         int64    `json:"ttl_ms,omitempty"`
+	MaxHold     *int64   `json:"max_hold_ms,omitempty"`
+	MinHold     *int64   `json:"min_hold_ms,omitempty"`
+	LockDelay   int64    `json:"lock_delay_ms,omitempty"`
+	Silence     int64    `json:"silence_ms,omitempty"`
+	Replicas    int      `json:"replicas,omitempty"`
+	Fsync       bool     `json:"fsync,omitempty"`
+	Label       string   `json:"label,omitempty"`
+	Version     int      `json:"version,omitempty"`
+	PID         int      `json:"pid,omitempty"`
+	Program     string   `json:"program,omitempty"`
+	URL         string   `json:"url,omitempty"`
+	Fallback    string   `json:"fallback,omitempty"`
+	Credentials string   `json:"credentials,omitempty"`
+	NoFallback  bool     `json:"no_fallback,omitempty"`
 
-	Ticket   *string           `json:"ticket,omitempty"`
-	Instance string            `json:"instance,omitempty"`
-	Claims   map[string]string `json:"claims,omitempty"`
+	Ticket        *string           `json:"ticket,omitempty"`
+	Instance      string            `json:"instance,omitempty"`
+	Claims        map[string]string `json:"claims,omitempty"`
+	Worker        string            `json:"worker,omitempty"`
+	KeepOnFailure bool              `json:"keep_on_failure,omitempty"`
 }
 
 func (r *request) names() []string {
@@ -108,6 +111,7 @@ type answer struct {
 	Instance      string   `json:"instance"`
 	CanDetach     bool     `json:"detach"`
 	Freed         bool     `json:"freed"`
+	Worker        string   `json:"worker"`
 	Ticket        string   `json:"ticket"`
 	Name          string   `json:"name"`
 	Names         []string `json:"names"`

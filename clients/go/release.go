@@ -50,7 +50,12 @@ func (h *Hold) release() (loss *LostError) {
 		}
 		return loss
 	}
-	reply = <-h.conn.request(h.conn.nextID(), aboutHold("release", h.id, ""), due)
+
+	done := ""
+	if h.finishesJob.Load() {
+		done = `,"done":true`
+	}
+	reply = <-h.conn.request(h.conn.nextID(), aboutHold("release", h.id, done), due)
 	h.conn.forget(h.id)
 	if reply.isUnsent && wasHeld && h.freeThroughNextAgent() {
 		return nil
@@ -86,7 +91,7 @@ func (h *Hold) logRelease(reply *answer) {
 // No release of this hold may have reached the earlier agent, which could have passed the claim on to
 // another hold.
 func (h *Hold) freeThroughNextAgent() bool {
-	free := request{Do: "free", Instance: h.conn.greeting().Instance, Claims: h.grant.Claims}
+	free := request{Do: "free", Instance: h.conn.greeting().Instance, Claims: h.grant.Claims, Worker: h.grant.Worker}
 	if free.Instance == "" || !h.conn.hasHungUp.Load() {
 		return false
 	}

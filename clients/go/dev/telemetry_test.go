@@ -345,3 +345,17 @@ func TestABrokenListenerHarmsNoLock(t *testing.T) {
 		wantError(t, err, leasehold.ErrLost)
 	}
 }
+
+func TestTwoListenersOfOneProviderAddUp(t *testing.T) {
+	b := &backend{t: t, reader: metric.NewManualReader()}
+	meters := otelleasehold.WithMeterProvider(metric.NewMeterProvider(metric.WithReader(b.reader)))
+	url := testkit.NewRedis(t).URL()
+
+	for _, name := range []string{"first", "second"} {
+		hold, err := connect(t, url, leasehold.WithListener(otelleasehold.NewListener(meters))).Lock(t.Context(), name)
+		ok(t, err)
+		defer hold.Release()
+	}
+
+	b.wantMetrics(map[string]float64{"grants_total": 2, "held": 2})
+}

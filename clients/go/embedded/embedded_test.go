@@ -165,3 +165,26 @@ func TestCachedCopyIsReusedUnlessItIsDamaged(t *testing.T) {
 		t.Errorf("the copy has %d bytes, want %d", repaired.Size(), first.Size())
 	}
 }
+
+func TestFirstLockRespectsItsContextWhileTheBinaryIsUnpacked(t *testing.T) {
+	newFixture(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	mayFinish, unpack := make(chan struct{}), bundled.Commands[0]
+	bundled.Commands[0] = func() (*exec.Cmd, error) {
+		cancel()
+		<-mayFinish
+		return unpack()
+	}
+	client, err := leasehold.Connect("memory:")
+	ok(t, err)
+	defer client.Close()
+
+	_, err = client.Lock(ctx, "first")
+	close(mayFinish)
+
+	if !errors.Is(err, context.Canceled) {
+		t.Fatalf("got %v, want the error of the context", err)
+	}
+	ok(t, client.Ping(t.Context()))
+}

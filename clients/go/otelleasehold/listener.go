@@ -60,9 +60,9 @@ type spans struct {
 }
 
 func (l *listener) OnAttempt(ctx context.Context, attempt leasehold.Attempt) any {
-	l.metrics.onAttempt()
 	// The hold may outlive the caller's context.
 	s := &spans{caller: context.WithoutCancel(ctx)}
+	l.metrics.onAttempt(s.caller)
 	_, s.wait = l.tracer.Start(ctx, "leasehold.acquire", trace.WithAttributes(attributesOf(attempt)...))
 	return s
 }

@@ -2,6 +2,7 @@ package otelleasehold
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	leasehold "github.com/OWNER/leasehold/clients/go"
@@ -13,139 +14,153 @@ import (
 var (
 	buckets          = []float64{0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5, 15, 60, 300, 900, 3600}
 	expectedFailures = []string{"held", "timeout", "cancelled"}
-	granted          = metric.WithAttributes(attribute.String("outcome", "granted"))
+	errorCauses      = []string{"unavailable", "config", "permission", "unsupported", "lost", "other"}
+	lossCauses       = []string{"ended", "expired", "revoked", "store", "other"}
+
+	granted     = label("outcome", "granted")
+	confirmed   = label("answer", "released")
+	unconfirmed = label("answer", "unknown")
 )
 
-// metrics has observable counters: each series exists from the start, and an event costs little.
 type metrics struct {
-	waitTimes, holdTimes, releaseTimes metric.Float64Histogram
+	attempts, grants, failures, releases, losses, detached metric.Int64Counter
+	waitTimes, holdTimes, releaseTimes                     metric.Float64Histogram
 
-	mu                                          sync.Mutex
-	attempts, finished, grants, ended, detached int64
-	holdSeconds                                 float64
-	failures, releases, losses                  map[string]int64
+	// These are the terms of the gauges.
+	mu                                sync.Mutex
+	waiting, finished, granted, ended int64
+	holdSeconds                       float64
 }
 
 func newMetrics(meter metric.Meter) *metrics {
-	histogram := func(name, text string) metric.Float64Histogram {
-		instrument, err := meter.Float64Histogram(name,
-			metric.WithDescription(text), metric.WithUnit("s"), metric.WithExplicitBucketBoundaries(buckets...))
-		handle(instrument, err)
-		return instrument
+	counter := func(name, text string) metric.Int64Counter {
+		return checked(meter.Int64Counter(name, metric.WithDescription(text)))
 	}
+	histogram := func(name, text string) metric.Float64Histogram {
+		return checked(meter.Float64Histogram(name,
+			metric.WithDescription(text), metric.WithUnit("s"), metric.WithExplicitBucketBoundaries(buckets...)))
+	}
+
 	m := &metrics{
+		attempts:     counter("leasehold.attempts", "Attempts to acquire"),
+		grants:       counter("leasehold.grants", "Attempts that were granted"),
+		failures:     counter("leasehold.failures", "Attempts that were not granted"),
+		releases:     counter("leasehold.releases", "Holds that were released"),
+		losses:       counter("leasehold.losses", "Holds that were lost"),
+		detached:     counter("leasehold.detached", "Holds that were detached"),
 		waitTimes:    histogram("leasehold.acquire.seconds", "From an attempt to its grant or failure"),
 		holdTimes:    histogram("leasehold.hold.seconds", "From the grant to the release, loss or detach"),
 		releaseTimes: histogram("leasehold.release.seconds", "From a release to its confirmation"),
-		failures:     zeros("held", "timeout", "cancelled", "unavailable", "config", "permission", "unsupported", "lost", "other"),
-		releases:     zeros("released", "unknown"),
-		losses:       zeros("ended", "expired", "revoked", "store", "other"),
 	}
-	text := metric.WithDescription
-	handle(meter.Int64ObservableCounter("leasehold.attempts", text("Attempts to acquire"), m.count(func() int64 { return m.attempts })))
-	handle(meter.Int64ObservableCounter("leasehold.grants", text("Attempts that were granted"), m.count(func() int64 { return m.grants })))
-	handle(meter.Int64ObservableCounter("leasehold.failures", text("Attempts that were not granted"), m.by("cause", m.failures)))
-	handle(meter.Int64ObservableCounter("leasehold.releases", text("Holds that were released"), m.by("answer", m.releases)))
-	handle(meter.Int64ObservableCounter("leasehold.losses", text("Holds that were lost"), m.by("cause", m.losses)))
-	handle(meter.Int64ObservableCounter("leasehold.detached", text("Holds that were detached"), m.count(func() int64 { return m.detached })))
-	handle(meter.Int64ObservableUpDownCounter("leasehold.waiting", text("Attempts in progress"), m.count(func() int64 { return m.attempts - m.finished })))
-	handle(meter.Int64ObservableUpDownCounter("leasehold.held", text("Current holds"), m.count(func() int64 { return m.grants - m.ended })))
-	handle(meter.Float64ObservableGauge("leasehold.success.ratio", text("Share of finished attempts granted"), m.value(m.successRatio)))
-	handle(meter.Float64ObservableGauge("leasehold.mean.hold.seconds", text("Mean time of finished holds"), metric.WithUnit("s"), m.value(m.meanHold)))
+	m.registerGauges(meter)
 	return m
 }
 
-func handle[T any](_ T, err error) {
+// registerGauges observes waiting and held, since a counter would go negative if the SDK started during
+// a hold. Unlike the callback of an instrument, a registered one also works for a second listener.
+func (m *metrics) registerGauges(meter metric.Meter) {
+	text := metric.WithDescription
+	waiting := checked(meter.Int64ObservableUpDownCounter("leasehold.waiting", text("Attempts in progress")))
+	held := checked(meter.Int64ObservableUpDownCounter("leasehold.held", text("Current holds")))
+	success := checked(meter.Float64ObservableGauge("leasehold.success.ratio", text("Share of finished attempts granted")))
+	meanHold := checked(meter.Float64ObservableGauge("leasehold.mean.hold.seconds", text("Mean time of finished holds"), metric.WithUnit("s")))
+
+	// The API drops what is added before the SDK starts, so this waits for the first collection.
+	startCounters := sync.OnceFunc(m.startCounters)
+
+	checked(meter.RegisterCallback(func(_ context.Context, observer metric.Observer) error {
+		startCounters()
+
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		observer.ObserveInt64(waiting, m.waiting)
+		observer.ObserveInt64(held, m.granted-m.ended)
+		observer.ObserveFloat64(success, m.successRatio())
+		observer.ObserveFloat64(meanHold, m.holdSeconds/float64(max(m.ended, 1)))
+		return nil
+	}, waiting, held, success, meanHold))
+}
+
+// startCounters creates each series, so that an alert sees its first increase.
+func (m *metrics) startCounters() {
+	ctx := context.Background()
+	m.attempts.Add(ctx, 0)
+	m.grants.Add(ctx, 0)
+	m.detached.Add(ctx, 0)
+	m.releases.Add(ctx, 0, confirmed)
+	m.releases.Add(ctx, 0, unconfirmed)
+
+	for _, cause := range slices.Concat(expectedFailures, errorCauses) {
+		m.failures.Add(ctx, 0, label("cause", cause))
+	}
+	for _, cause := range lossCauses {
+		m.losses.Add(ctx, 0, label("cause", cause))
+	}
+}
+
+func checked[T any](value T, err error) T {
 	if err != nil {
 		otel.Handle(err)
 	}
+	return value
 }
 
-func zeros(keys ...string) map[string]int64 {
-	counts := map[string]int64{}
-	for _, key := range keys {
-		counts[key] = 0
-	}
-	return counts
-}
-
-func (m *metrics) count(read func() int64) metric.Int64ObservableOption {
-	return metric.WithInt64Callback(func(_ context.Context, observer metric.Int64Observer) error {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		observer.Observe(read())
-		return nil
-	})
-}
-
-func (m *metrics) by(label string, counts map[string]int64) metric.Int64ObservableOption {
-	return metric.WithInt64Callback(func(_ context.Context, observer metric.Int64Observer) error {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		for key, count := range counts {
-			observer.Observe(count, metric.WithAttributes(attribute.String(label, key)))
-		}
-		return nil
-	})
-}
-
-func (m *metrics) value(read func() float64) metric.Float64ObservableOption {
-	return metric.WithFloat64Callback(func(_ context.Context, observer metric.Float64Observer) error {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		observer.Observe(read())
-		return nil
-	})
+func label(key, value string) metric.MeasurementOption {
+	return metric.WithAttributes(attribute.String(key, value))
 }
 
 func (m *metrics) successRatio() float64 {
 	if m.finished == 0 {
 		return 1
 	}
-	return float64(m.grants) / float64(m.finished)
+	return float64(m.granted) / float64(m.finished)
 }
 
-func (m *metrics) meanHold() float64 { return m.holdSeconds / float64(max(m.ended, 1)) }
+func (m *metrics) onAttempt(ctx context.Context) {
+	m.attempts.Add(ctx, 1)
 
-func (m *metrics) onAttempt() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.attempts++
+	m.waiting++
 }
 
 func (m *metrics) onWaitEnded(ctx context.Context, attempt leasehold.Attempt) {
-	outcome := granted
-	m.mu.Lock()
-	m.finished++
-	if attempt.Outcome == "granted" {
-		m.grants++
+	isGranted := attempt.Outcome == "granted"
+	if isGranted {
+		m.grants.Add(ctx, 1)
+		m.waitTimes.Record(ctx, attempt.WaitTime.Seconds(), granted)
 	} else {
-		m.failures[attempt.Outcome]++
-		outcome = metric.WithAttributes(attribute.String("outcome", attempt.Outcome))
+		m.failures.Add(ctx, 1, label("cause", attempt.Outcome))
+		m.waitTimes.Record(ctx, attempt.WaitTime.Seconds(), label("outcome", attempt.Outcome))
 	}
-	m.mu.Unlock()
-	m.waitTimes.Record(ctx, attempt.WaitTime.Seconds(), outcome)
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.waiting--
+	m.finished++
+	if isGranted {
+		m.granted++
+	}
 }
 
 func (m *metrics) onEnded(ctx context.Context, attempt leasehold.Attempt) {
-	m.mu.Lock()
-	m.ended++
-	m.holdSeconds += attempt.HoldTime.Seconds()
 	switch {
 	case attempt.Outcome == "lost":
-		m.losses[lossCause(attempt.Reason)]++
+		m.losses.Add(ctx, 1, label("cause", lossCause(attempt.Reason)))
 	case attempt.Outcome == "detached":
-		m.detached++
+		m.detached.Add(ctx, 1)
 	case attempt.ReleaseTime > 0:
-		m.releases["released"]++
-	default:
-		m.releases["unknown"]++
-	}
-	m.mu.Unlock()
-	m.holdTimes.Record(ctx, attempt.HoldTime.Seconds())
-	if attempt.ReleaseTime > 0 {
+		m.releases.Add(ctx, 1, confirmed)
 		m.releaseTimes.Record(ctx, attempt.ReleaseTime.Seconds())
+	default:
+		m.releases.Add(ctx, 1, unconfirmed)
 	}
+	m.holdTimes.Record(ctx, attempt.HoldTime.Seconds())
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ended++
+	m.holdSeconds += attempt.HoldTime.Seconds()
 }
 
 func lossCause(reason leasehold.Reason) string {

@@ -21,6 +21,7 @@ type command struct {
 	Do, URL, Name, Kind string
 	Ticket              string
 	Throw, Forget       bool
+	KeepOnFailure       bool `json:"keep_on_failure"`
 	NewClient           bool `json:"new_client"`
 	MinHold             *int `json:"min_hold_ms"`
 	TTL                 *int `json:"ttl_ms"`
@@ -30,6 +31,8 @@ type command struct {
 }
 
 type message = map[string]any
+
+type workFunc = func(context.Context, *leasehold.Hold) error
 
 // A block is an acquire or resume command, from its wait until its release.
 type block struct {
@@ -124,17 +127,24 @@ func (d *driver) acquire(c command, b *block) message {
 			return result(err, nil)
 		}
 	}
-	hold, err := lock(b.ctx, client, c)
-	if err != nil {
-		return result(err, nil)
+
+	run := func(work workFunc) error { return client.DoResumed(b.ctx, c.Ticket, work, optionsOf(c)...) }
+	if c.Do == "acquire" {
+		hold, err := lock(b.ctx, client, c)
+		if err != nil {
+			return result(err, nil)
+		}
+		if c.Forget {
+			return status("held", hold)
+		}
+		run = func(work workFunc) error { return hold.Do(context.Background(), work) }
 	}
-	if c.Forget {
-		return status("held", hold)
-	}
+
 	entered, ending, ended := make(chan struct{}), make(chan error, 1), make(chan error, 1)
-	b.hold, b.leave = hold, func(err error) error { ending <- err; return <-ended }
+	b.leave = func(err error) error { ending <- err; return <-ended }
 	go func() {
-		ended <- hold.Do(context.Background(), func(ctx context.Context, _ *leasehold.Hold) error {
+		ended <- run(func(ctx context.Context, hold *leasehold.Hold) error {
+			b.hold = hold
 			close(entered)
 			select {
 			case err := <-ending:
@@ -149,16 +159,13 @@ func (d *driver) acquire(c command, b *block) message {
 	}()
 	select {
 	case <-entered:
-		return status("held", hold)
+		return status("held", b.hold)
 	case err := <-ended:
 		return result(err, nil)
 	}
 }
 
-func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.Hold, error) {
-	if c.Do == "resume" {
-		return client.Resume(ctx, c.Ticket)
-	}
+func optionsOf(c command) []leasehold.Option {
 	var opts []leasehold.Option
 	add := func(option func(time.Duration) leasehold.Option, ms *int) {
 		if ms != nil {
@@ -169,6 +176,14 @@ func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.
 	add(leasehold.WithTimeout, c.Wait)
 	add(leasehold.WithMaxHold, c.MaxHold)
 	add(leasehold.WithMinHold, c.MinHold)
+	if c.KeepOnFailure {
+		opts = append(opts, leasehold.WithKeepOnFailure())
+	}
+	return opts
+}
+
+func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.Hold, error) {
+	opts := optionsOf(c)
 	switch c.Kind {
 	case "semaphore":
 		return client.Semaphore(ctx, c.Name, c.Capacity, opts...)

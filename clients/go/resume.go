@@ -1,0 +1,99 @@
+package leasehold
+
+import (
+	"context"
+	"time"
+)
+
+// resumeDue is how long after its timeout the answer to a resume counts as overdue.
+const resumeDue = 20 * time.Second
+
+// Resume takes over the lock that [Hold.Detach] has left, with its fencing token and its TTL. It does
+// not wait: it returns [ErrBusy] if another worker has the ticket, and a [*LostError] if the lock has
+// expired or was released or revoked. A later holder is never affected. After any other error, the
+// ticket stays valid for another Resume.
+func (c *Client) Resume(ctx context.Context, ticket string) (*Hold, error) {
+	return c.resume(ctx, ticket, nil)
+}
+
+// DoResumed calls [Client.Resume] and then [Hold.Do]. It takes two options: [WithKeepOnFailure], and
+// [WithTimeout] to wait for another worker or for a store that is down.
+func (c *Client) DoResumed(ctx context.Context, ticket string, work func(context.Context, *Hold) error, opts ...Option) error {
+	hold, err := c.resume(ctx, ticket, opts)
+	if err != nil {
+		return err
+	}
+	return hold.Do(ctx, work)
+}
+
+func (c *Client) resume(ctx context.Context, ticket string, opts []Option) (*Hold, error) {
+	a := &acquisition{client: c, request: request{Do: "resume", Ticket: &ticket}}
+	for _, opt := range opts {
+		opt(a)
+	}
+	if a.invalid != nil {
+		return nil, a.invalid
+	}
+	if c.listener == nil {
+		return a.take(ctx)
+	}
+
+	hold, err := c.reported(ctx, &a.request, a.timeout == 0, func() (*Hold, error) { return a.take(ctx) })
+	if err == nil && hold.Check() != nil { // the listener may have blocked
+		return nil, hold.Release()
+	}
+	return hold, err
+}
+
+func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+
+	a.began = now()
+	if wait := millis(a.timeout); wait > 0 { // an agent of 0.3.0 rejects the field
+		a.request.Wait = &wait
+	}
+	body, err := a.request.encode()
+	if err != nil {
+		return nil, err
+	}
+	conn, err := a.client.connection(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	hold, sent := newHold(ctx, a.client, conn, &a.request), now()
+	hold.finishesJob.Store(a.request.KeepOnFailure)
+	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeDue))
+	if reply.err != nil {
+		a.abandon(hold)
+		return nil, resumeError(conn, reply)
+	}
+
+	a.client.noteStoreAnswer(reply)
+	if reply.Busy {
+		conn.forget(hold.id)
+		return nil, errorf(ErrBusy, "another worker has resumed this ticket")
+	}
+
+	hold.mu.Lock()
+	hold.name, hold.ttl, hold.minHold = reply.Name, fromMillis(reply.TTLMillis), fromMillis(reply.MinHoldMillis)
+	hold.share = shareOf(reply.Permits, reply.Shared)
+	hold.mu.Unlock()
+	if hold, err := a.accept(ctx, hold, sent, reply); hold != nil || err != nil {
+		return hold, err
+	}
+	return nil, &LostError{reply.Name, ReasonExpired, "it was lost before it could be used"}
+}
+
+func resumeError(conn *connection, reply *answer) error {
+	hello := conn.greeting()
+	switch {
+	case reply.Error == "lost":
+		return &LostError{"", ReasonStore, reply.Message}
+	case reply.Error != "" && hello.Version > 0 && !hello.CanDetach:
+		return errCannotDetach
+	}
+	return reply.err
+}
