@@ -81,5 +81,10 @@ CONTROLS = [
     Control("detached_lock_is_resumed", "detach_keeps_deadline", "detached hold has time left"),
     Control("stale_ticket_harms_nobody", "stale_ticket_is_invalid", "'invalid'"),
     Control("refused_detach_keeps_the_hold", "sends_any_ttl", "a refused detach"),
+    Control("ticket_has_one_worker", "resume_never_waits", "waited for the first gave 'busy'"),
+    Control("retry_resumes_a_kept_ticket", "failure_counts_as_done", "an attempt gave 'lost'"),
+    Control("retry_resumes_a_kept_ticket", "never_done", "a finished job was kept"),
+    Control("failed_job_releases_by_default", "always_keeps", "a failed job was kept"),
+    Control("retry_follows_a_dead_agent", "frees_without_worker", "the retry gave 'busy'"),
     Control("memory_clients_exclude_each_other", "agent_per_client", "acquire gave 'held'"),
 ]

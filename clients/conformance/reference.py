@@ -114,6 +114,7 @@ class Hold:
         self.id, self.token = grant.id, grant.answer.get("token", "0")
         self.reason: str | None = None
         self.claims: Message = {}
+        self.worker = None if bug("frees_without_worker") else grant.answer.get("worker")
         self.cools_until = 0.0
         self.mutex = threading.RLock()
         self._client, self._own_connection, self._ttl = client, connection, ttl
@@ -133,11 +134,12 @@ class Hold:
             return 0.0 if self.reason else float(self._span)
         return max(self._deadline - now(), 0.0)
 
-    def _ask(self, verb: str) -> Request:
+    def _ask(self, verb: str, **fields: object) -> Request:
         connection = self._own_connection
         if bug("old_id_on_new_connection"):
             connection = self._client.connection or connection
-        return connection.ask(verb, {"hold": self.id}, self._note if verb == "check" else None)
+        on_answer = self._note if verb == "check" else None
+        return connection.ask(verb, {"hold": self.id, **fields}, on_answer)
 
     def _note(self, check: Request) -> None:
         span = check.answer.get("for_ms", 0) / 1000
@@ -196,7 +198,7 @@ class Hold:
             return min(self._ttl / 3, self.left() + 0.01)
         return max(self.left() / 3, 0.01)
 
-    def release(self) -> None:
+    def release(self, *, has_failed: bool = False) -> None:
         """Release the lock. Raise if it was lost before."""
         if os.getpid() != self._own_connection.pid:
             if bug("child_releases"):
@@ -205,7 +207,8 @@ class Hold:
         if self.reason == "detached":
             return
         left, was_held = self.left(), self._end("released")
-        request = self._ask("release")
+        is_done = was_held and not has_failed and not bug("never_done")
+        request = self._ask("release", done=is_done or bug("failure_counts_as_done"))
         if was_held and request.done.wait(10):
             was_held = request.answer.get("for_ms", left) > 0
         is_unanswered = "error" in request.answer and bug("frees_after_release")
@@ -222,7 +225,7 @@ class Hold:
             instance = f"{2**30}:{instance.partition(':')[2]}"
         cooldown = 0 if bug("frees_without_cooldown") else max(self.cools_until - now(), 0)
         fields = {"instance": instance, "claims": self.claims, "min_hold_ms": int(cooldown * 1000)}
-        self._client.connect().ask("free", fields).done.wait(5)
+        self._client.connect().ask("free", fields | {"worker": self.worker}).done.wait(5)
 
     def detach(self, ttl_ms: int) -> str:
         """Leave the lock in the store, and return its ticket."""
@@ -319,11 +322,18 @@ class Client:
             raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", "")
         return self._hold(connection, request, fields)
 
-    def resume(self, ticket: str) -> Hold:
-        """Take over a detached lock."""
+    def resume(self, fields: Message) -> Hold:
+        """Take over a detached lock. `fields` are those of the agent's `resume`."""
+        if bug("resume_never_waits"):
+            fields = fields | {"wait_ms": 0}
+        if bug("always_keeps"):
+            fields = fields | {"keep_on_failure": True}
+
         connection = self.connect()
-        request = connection.ask("resume", {"ticket": ticket})
-        return self._hold(connection, request, result(request))
+        request = connection.ask("resume", fields)
+        if "busy" in result(request):
+            raise Refusal("busy", "")
+        return self._hold(connection, request, request.answer)
 
     def _hold(self, connection: Connection, grant: Request, options: Message) -> Hold:
         hold = Hold(self, connection, grant, options.get("ttl_ms", 30_000) / 1000)
@@ -378,7 +388,8 @@ class Driver:
 
     def _resume(self, command: Message) -> Message:
         number = command["id"]
-        hold = self._holds[number] = self._client.resume(command["ticket"])
+        fields = {key: command[key] for key in command.keys() - {"id", "do", "signal"}}
+        hold = self._holds[number] = self._client.resume(fields)
         if command.get("signal"):
             spawn(hold.refresh, lambda reason: say(lost=number))
         return {"result": "held", "token": hold.token, **status(hold)}
@@ -397,7 +408,7 @@ class Driver:
     def _release(self, command: Message) -> Message:
         hold = self._holds[max(self._holds) if bug("releases_latest") else command["hold"]]
         try:
-            hold.release()
+            hold.release(has_failed="throw" in command)
         except Refusal:
             if not command.get("throw") or bug("loss_masks_exception"):
                 raise

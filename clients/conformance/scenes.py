@@ -615,6 +615,65 @@ async def refused_detach_keeps_the_hold(stage: Stage) -> None:
     await stage.unharmed(hold, "a refused detach")
 
 
+async def _queue_job(stage: Stage) -> str:
+    hold = await stage.acquire()
+    return str(require(await hold.detach(DETACHED), "detached", "detach")["ticket"])
+
+
+@scene(14, "mutex", "semaphore")
+async def ticket_has_one_worker(stage: Stage) -> None:
+    """A job is delivered three times. Only the last delivery waits, until the job is done."""
+    ticket = await _queue_job(stage)
+    first = stage.resume(ticket)
+    first.name = stage.name
+    await first.granted()
+
+    require(await stage.resume(ticket).result(), "busy", "a second delivery")
+    waiting = stage.resume(ticket, wait_ms=int(DETACHED * 1000))
+    await stage.unharmed(first, "a second delivery")
+
+    require(await first.release(), "released", "the release of the first delivery")
+    require(await waiting.result(), "lost", "a delivery that waited for the first")
+
+
+@scene(14, "mutex", "semaphore", "exceptions")
+async def retry_resumes_a_kept_ticket(stage: Stage) -> None:
+    """With `keep_on_failure`, only an attempt that succeeds releases the lock."""
+    ticket = await _queue_job(stage)
+
+    for outcome in ("thrown", "released"):
+        attempt = stage.resume(ticket, keep_on_failure=True)
+        require(await attempt.result(), "held", "an attempt")
+        require(await attempt.release(throw=outcome == "thrown"), outcome, "the end of an attempt")
+
+    expect(await stage.rival.gets(stage.name), "the lock of a finished job was kept")
+
+
+@scene(14, "mutex", "semaphore", "exceptions")
+async def failed_job_releases_by_default(stage: Stage) -> None:
+    """Without `keep_on_failure`, an exception releases the lock."""
+    attempt = stage.resume(await _queue_job(stage))
+    await attempt.granted()
+
+    require(await attempt.release(throw=True), "thrown", "the end of a failed job")
+
+    expect(await stage.rival.gets(stage.name), "the lock of a failed job was kept")
+
+
+@scene(14, "mutex", "semaphore", "own", "default_ttl")
+async def retry_follows_a_dead_agent(stage: Stage) -> None:
+    """The worker's agent is killed. Its release makes way for a retry, and keeps the lock."""
+    ticket = await _queue_job(stage)
+    attempt = stage.resume(ticket, keep_on_failure=True)
+    await attempt.granted()
+
+    await stage.kill_agent()
+    await until(lambda: _is_lost(attempt), "the hold of a dead agent was not lost")
+    require(await attempt.release(), "lost", "the release of a lost hold")
+
+    require(await stage.resume(ticket, wait_ms=5000).result(), "held", "the retry")
+
+
 @scene(15, "memory", "own", "mutex")
 async def memory_clients_exclude_each_other(stage: Stage) -> None:
     """Two clients of one process share the store `memory:`, as in a user's unit test."""

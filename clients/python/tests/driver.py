@@ -130,7 +130,11 @@ class Driver:
 
     def lock(self, command: Message) -> Lock | DetachedLock:
         if "ticket" in command:
-            return self.locks.resume(command["ticket"])
+            return self.locks.resume(
+                command["ticket"],
+                timeout=command.get("wait_ms", 0) / 1000,
+                keep_on_failure=command.get("keep_on_failure", False),
+            )
         if command.get("forget") or command.get("new_client"):
             return new_lock(leasehold_lock.connect(self.url), command)
         key = repr([command.get(field) for field in ("name", "kind", "capacity", *OPTIONS)])

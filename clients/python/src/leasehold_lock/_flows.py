@@ -310,6 +310,11 @@ def _look_up(pool: Pool, connect: Connect, name: str, limit: float) -> Flow[Lock
 
 def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy]:
     """Return the error for a timeout, with the holders if the store names them quickly."""
+    if "ticket" in request:
+        error = Busy("another worker has resumed this ticket")
+        error.name, error.holders = name, ()
+        return error
+
     holders: tuple[ClaimInfo, ...] = ()
     until = now() + 1.0
     with suppress(LockError):

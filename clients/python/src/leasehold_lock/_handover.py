@@ -68,24 +68,35 @@ def _check_detachable(hold: Hold) -> None:
 
 
 class Resumption(Acquisition):
-    """One `resume`. Unlike an acquire it has no queue to wait in."""
+    """One `resume`. Unlike an acquire, it does not wait unless it has a timeout."""
 
-    def _run(self) -> Flow[Hold]:
-        fields, self._until = encode(self._request), self._began
+    def _run(self) -> Flow[Hold | None]:
+        self._until = self._began + self._request.get("wait_ms", 0) / 1000
         while True:
-            hold = self.hold = Hold(self._name, self._pool, self._connect(), _RESUME_LIMIT)
+            fields = encode(self._request)
+            limit = max(self._until - now(), 0.0) + _RESUME_LIMIT
+            hold = self.hold = Hold(self._name, self._pool, self._connect(), limit)
             hold.is_resuming = True
+            hold.finishes_job = "keep_on_failure" in self._request
+
             call = hold.send(fields, "resume")
             yield call
             if call.answer is not None:
                 break
+
             yield from self._recover(hold, call)
+            if "wait_ms" in self._request:
+                self._shorten_wait()
+
         if "error" in (answer := call.answer):
             error = protocol.error_of(answer)
             if isinstance(error, Lost):
                 error.reason = "store"
             raise error
-        self._is_grant(answer)
+        if not self._is_grant(answer):
+            hold.forget()
+            return None
+
         hold.terms = answer
         hold.name = ", ".join(answer.get("names", [answer["name"]]))
         hold.ttl, hold.min_hold = answer["ttl_ms"] / 1000, answer["min_hold_ms"] / 1000
@@ -109,6 +120,9 @@ def free(hold: Hold, connect: Connect) -> Flow[None]:
         "claims": grant.get("claims") or {hold.name: grant["claim"]},
         "min_hold_ms": ceil(max(hold.cools_until - now(), 0.0) * 1000),
     }
+    if "worker" in grant:
+        request["worker"] = grant["worker"]
+
     try:
         yield from ask(hold.pool, connect, "free", request, _FREE_LIMIT)
     except LockError as error:

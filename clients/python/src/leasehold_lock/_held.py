@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from functools import lru_cache
-from typing import ParamSpec, TypeVar
+from collections.abc import Callable, Coroutine
+from functools import lru_cache, partial
+from typing import Any, ParamSpec, TypeVar
 
 from . import _handover as handover
 from . import _protocol as protocol
 from ._connection import Call
+from ._coroutines import OptionalCoroutine, mark_as_async
 from ._errors import InvalidRequest, Lost
 from ._fence import Fence
 from ._hold import Hold
@@ -75,8 +76,7 @@ class BaseHeld:
         return {name: Fence(tokens[name], claims.get(name, self.claim)) for name in sorted(tokens)}
 
     def _check(self, min_left: Duration) -> Flow[None]:
-        is_past = isinstance(min_left, int | float) and min_left <= 0
-        return self._hold.check(0.0 if is_past else seconds("min_left", min_left))
+        return self._hold.check(_min_left_seconds(min_left))
 
     def _downgrade(self) -> Flow[None]:
         self._hold.is_downgraded = True  # also if the answer does not arrive
@@ -141,11 +141,22 @@ class Held(BaseHeld):
 class AsyncHeld(BaseHeld):
     """A lock that asyncio code holds."""
 
-    async def check(self, min_left: Duration = 0.0) -> None:
+    @mark_as_async
+    def check(self, min_left: Duration = 0.0) -> Coroutine[Any, Any, None]:
         """Ask the agent. Raise `Lost` unless the lock is held for `min_left` more.
 
-        Call it before each step that two processes must not do at once.
+        Await it before each step that two processes must not do at once. In a thread without an
+        event loop, just call it: it then raises at once if the hold is lost or released.
         """
+        if asyncio._get_running_loop():
+            return self._check_async(min_left)
+
+        # The known deadline is enough, unless the hold's loop has been too busy to refresh it.
+        if self._hold.remaining() <= _min_left_seconds(min_left):
+            run(self._check(min_left))
+        return OptionalCoroutine(partial(self._check_async, min_left))
+
+    async def _check_async(self, min_left: Duration) -> None:
         await self._run(self._check(min_left))
 
     def on_lost(self, callback: Callback) -> Callback:
@@ -209,6 +220,11 @@ class AsyncHeld(BaseHeld):
         if self._hold.state is LOST:
             self._hold.informed += (id(asyncio.current_task()),)
         return error
+
+
+def _min_left_seconds(min_left: Duration) -> float:
+    is_past = isinstance(min_left, int | float) and min_left <= 0
+    return 0.0 if is_past else seconds("min_left", min_left)
 
 
 @lru_cache

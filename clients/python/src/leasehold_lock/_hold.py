@@ -41,6 +41,8 @@ class Hold(Lease):
     is_downgraded = is_detached = False
     is_resuming = False
     """Whether it is a `resume` whose block has not begun, so that its ticket must stay valid."""
+    finishes_job = False
+    """Whether it is a `resume` with `keep_on_failure` whose block has not failed."""
     ending: Call | None = None
     """The `release` or `detach` that was sent."""
     threads = 0
@@ -174,7 +176,8 @@ class Hold(Lease):
             # During an outage, the agent retries a cooldown until it is over or the lease expires.
             limit = protocol.ANSWER_LIMIT + min(self.min_hold, self.ttl)
             call = self.ending = Call(connection, limit)
-            return connection.send(call, "release", f',"hold":{self.id}', can_wait=True)
+            done = ',"done":true' if self.finishes_job else ""
+            return connection.send(call, "release", f',"hold":{self.id}{done}', can_wait=True)
 
     def end_release(self, call: Call | None) -> None:
         """Take the result of the release. Without an answer, the last known deadline decides."""
@@ -204,6 +207,7 @@ class Hold(Lease):
         with connection.mutex:
             if self.is_detached:
                 return  # a release would free a lock whose ticket `detach` may yet return
+            self.finishes_job = False
             if self.threads:
                 self.is_release_due = True
                 return

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
-import threading
 from collections.abc import Callable, Generator
+from concurrent.futures import Future
 from functools import partial
 from typing import Literal
 
 from . import _errors as errors
 from ._connection import Call
+from ._delivery import Delivery
 from ._protocol import Message, log, now
 
 
@@ -42,8 +42,8 @@ class LockListener:
 
     Each attempt ends in `on_acquired` or `on_failed`, and each hold in `on_ended`. Re-entering a
     lock causes no event. The methods should return quickly, since the caller waits for them. A
-    loss, and in asyncio each event but `on_attempt` and `on_enter`, is reported in a thread of its
-    own, so that it delays no other lock. Exceptions are logged.
+    loss, and in asyncio each event but `on_attempt` and `on_enter`, is reported in another
+    thread, so that it delays no other lock. Exceptions are logged.
     """
 
     def on_attempt(self, attempt: Attempt) -> None:
@@ -61,6 +61,10 @@ class LockListener:
     def on_enter(self, attempt: Attempt) -> Callable[[], object] | None:
         """Observe the start of a `with` block, and return a function to call at its end, if any."""
         return None
+
+    def _may_block(self, attempt: Attempt) -> bool:
+        """Return whether the next event of this attempt must stay off the event loop."""
+        return True
 
 
 listeners: list[LockListener] = []
@@ -92,12 +96,13 @@ _CAUSES = (
 class Report:
     """Reports one attempt to the listeners that were registered when it began."""
 
-    _thread: threading.Thread | None = None
-    """The last thread that was started for an event."""
+    _delivery: Delivery | None = None
+    """The last event that went to another thread."""
 
     def __init__(self, request: Message) -> None:
         self._listeners = tuple(listeners)
-        self._busy = "held" if request.get("wait_ms") == 0 else "timeout"
+        wait_ms = request.get("wait_ms", 0 if "ticket" in request else None)
+        self._busy = "held" if wait_ms == 0 else "timeout"
         self._attempt = Attempt()
         self._describe(request)
         self._began = self.granted = now()
@@ -157,32 +162,19 @@ class Report:
 
     def _dispatch(self, event: Callable[[], None], *, is_loss: bool = False) -> None:
         """Keep the listeners off a thread or an event loop that may have losses to announce."""
-        earlier = self._thread
-        if not (is_loss or earlier or asyncio._get_running_loop()):
-            event()
-            return
-
-        def deliver() -> None:
-            if earlier and earlier.is_alive():
-                earlier.join()
+        if is_loss or self._delivery or self._may_block_loop():
+            self._delivery = Delivery(event, self._delivery)
+        else:
             event()
 
-        # Not a daemon, so that the event is delivered before the process exits.
-        work = partial(contextvars.copy_context().run, deliver)
-        thread = self._thread = threading.Thread(target=work, name="leasehold-event", daemon=False)
-        try:
-            thread.start()
-        except RuntimeError:  # the interpreter is exiting, or has no thread left
-            deliver()
-            return
-        if not is_loss:
-            thread.join(0.001)  # spares a quick listener's caller the pause in `flush`
+    def _may_block_loop(self) -> bool:
+        is_in_loop = asyncio._get_running_loop() is not None
+        return is_in_loop and any(each._may_block(self._attempt) for each in self._listeners)
 
-    def flush(self) -> Generator[float, None, None]:
+    def flush(self) -> Generator[Future[None], None, None]:
         """Wait, as a flow, until the listeners have seen all events so far."""
-        thread = self._thread
-        while thread and thread.is_alive() and thread is not threading.current_thread():
-            yield 0.005
+        if self._delivery and self._delivery.is_pending():
+            yield self._delivery.done
 
     def _describe(self, message: Message) -> None:
         if "ticket" in message:

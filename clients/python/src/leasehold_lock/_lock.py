@@ -150,6 +150,7 @@ class BaseLock:
             if section.table is not self._sections:
                 section = self._section_for(section)
             if hold := section.close():
+                hold.finishes_job &= error is None
                 release(hold)
             section.disarm()
         except BaseException:
@@ -163,7 +164,8 @@ class BaseLock:
         try:
             if section.table is not self._sections:
                 section = self._section_for(section)
-            hold = section.close()
+            if hold := section.close():
+                hold.finishes_job &= error is None
             if hold and isinstance(error, GeneratorExit):
                 hold.abandon()  # a coroutine that is being closed cannot wait
             leaving = _leave(section, hold, hold.begin_release() if hold else None, error)

@@ -13,11 +13,13 @@ from ._credentials import CredentialProvider
 from ._election import Election
 from ._errors import InvalidRequest
 from ._lock import DetachedLock, Lock, Scope
-from ._options import Terms
+from ._options import Duration, Terms, fields
 from ._os import system
 from ._pool import Pool, own_agent, warn_of_default_store
 from ._protocol import Message
 from ._threads import run
+
+_ENDLESS_WAIT_MS = 10**15
 
 
 class Locks:
@@ -69,11 +71,17 @@ class Locks:
         """Make a lock whose holder leads, and is known to the others."""
         return Election(self._scope, name, terms)
 
-    def resume(self, ticket: str | bytes) -> DetachedLock:
+    def resume(
+        self, ticket: str | bytes, *, timeout: Duration | None = 0, keep_on_failure: bool = False
+    ) -> DetachedLock:
         """Take over a lock from `held.detach()`, for the length of a `with` or `async with`.
 
-        The statement raises `Lost` if the lock has expired or was released. If it is cancelled or
-        times out before its block begins, the ticket stays valid. An example::
+        The statement raises `Busy` if another worker has the ticket, and `Lost` if the lock has
+        expired or was released. It waits up to `timeout` for that worker, and for a store that is
+        down; `None` is no limit. If it fails before its block begins, the ticket stays valid.
+
+        With `keep_on_failure`, the ticket also stays valid if the block raises or this process
+        dies, so that a retry can resume it. An example::
 
             with locks.resume(ticket) as held:
                 export(held.token)
@@ -81,7 +89,15 @@ class Locks:
         text: object = ticket.decode(errors="replace") if isinstance(ticket, bytes) else ticket
         if not isinstance(text, str):
             raise InvalidRequest(f"a ticket must be a string, got {type(ticket).__name__}")
-        return DetachedLock(self._scope, "detached lock", {"ticket": text}, {})
+
+        # An agent of 0.3.0 rejects these fields, so their defaults are left out.
+        request: Message = {"ticket": text}
+        if wait_ms := fields({"timeout": timeout}).get("wait_ms", _ENDLESS_WAIT_MS):
+            request["wait_ms"] = wait_ms
+        if keep_on_failure:
+            request["keep_on_failure"] = True
+
+        return DetachedLock(self._scope, "detached lock", request, {})
 
     def list(self) -> list[LockInfo]:
         """Return every lock that is held or waited for; on Redis, up to a second late."""

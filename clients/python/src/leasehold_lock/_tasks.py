@@ -6,6 +6,7 @@ import asyncio
 import weakref
 from _thread import get_ident
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from math import inf
 from typing import Any, TypeVar
@@ -28,7 +29,13 @@ async def run_async(flow: Flow[T]) -> T:
             except StopIteration as end:
                 result: T = end.value
                 return result
-            await (answered(step) if isinstance(step, Call) else asyncio.sleep(step))
+
+            if isinstance(step, Call):
+                await answered(step)
+            elif isinstance(step, Future):
+                await asyncio.wrap_future(step)
+            else:
+                await asyncio.sleep(step)
     except BaseException:
         flow.close()
         raise

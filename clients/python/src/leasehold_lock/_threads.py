@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator
+from concurrent.futures import Future
 from math import inf
 from typing import Any, TypeVar
 
@@ -17,8 +18,8 @@ from ._protocol import Message, now
 
 T = TypeVar("T")
 
-Flow = Generator[Call | float, None, T]
-"""Logic that threads and tasks share. It yields each call to wait for, or seconds to sleep."""
+Flow = Generator[Call | float | Future[None], None, T]
+"""Logic that threads and tasks share. It yields a call or a future to await, or seconds."""
 
 
 def run(flow: Flow[T]) -> T:
@@ -28,6 +29,8 @@ def run(flow: Flow[T]) -> T:
             step = next(flow)
             if isinstance(step, Call):
                 step.connection.wait(step)
+            elif isinstance(step, Future):
+                step.result()
             else:
                 time.sleep(step)
     except StopIteration as end:

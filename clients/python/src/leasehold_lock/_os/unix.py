@@ -22,6 +22,7 @@ from contextlib import suppress
 from urllib.parse import quote
 
 from .._errors import NoAgent
+from . import orphans
 from .shared import Address, exited, is_of_system, not_installed
 
 PROGRAM = "leasehold"
@@ -189,6 +190,8 @@ def start(program: str) -> tuple[Socket, Address]:
     """Start an agent that serves a new socket. Return its first connection and its address."""
     if not os.path.exists(os.devnull):
         raise NoAgent(f"the agent cannot start without {os.devnull}")
+    orphans.warn_if_parent_collects_zombies()
+
     listener = Socket()
     try:
         if _HAS_ABSTRACT_SOCKETS:

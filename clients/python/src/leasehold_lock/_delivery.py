@@ -1,0 +1,61 @@
+"""Delivers a listener's event on another thread, since the listener may block."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import os
+import sys
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache, partial
+
+
+class Delivery:
+    """One event on its way. It follows the `earlier` event of its attempt."""
+
+    def __init__(self, event: Callable[[], None], earlier: Delivery | None) -> None:
+        self._event, self._earlier = event, earlier
+        self._pid = os.getpid()
+        self._thread: int | None = None
+
+        self.done: Future[None] = Future()
+        self.done.set_running_or_notify_cancel()  # so that a cancelled task cannot cancel it
+
+        try:
+            _start(partial(contextvars.copy_context().run, self._run))
+        except RuntimeError:  # the interpreter is exiting, or has no thread left
+            self._run()
+
+    def is_pending(self) -> bool:
+        """Return whether another thread of this process has yet to finish it."""
+        is_elsewhere = self._pid == os.getpid() and self._thread != threading.get_ident()
+        return is_elsewhere and not self.done.done()
+
+    def _run(self) -> None:
+        if self._thread is not None:
+            return  # a pool that could not start a thread has still queued this call
+        self._thread = threading.get_ident()
+
+        try:
+            if self._earlier and self._earlier.is_pending():
+                self._earlier.done.result()
+            self._event()
+        finally:
+            self.done.set_result(None)
+
+
+def _start(work: Callable[[], None]) -> None:
+    """Python waits for both kinds of thread at its exit, so that no event is lost."""
+    if asyncio._get_running_loop():
+        _pool_of(os.getpid()).submit(work)
+    else:
+        # This is a loss, which is rare. An idle pool would not suit gevent or a forking worker.
+        threading.Thread(target=work, name="leasehold-event", daemon=False).start()
+
+
+@cache
+def _pool_of(_pid: int) -> ThreadPoolExecutor:
+    """Return a pool that grows only while all its threads are busy, so no event waits for one."""
+    return ThreadPoolExecutor(sys.maxsize, thread_name_prefix="leasehold-event")
