@@ -12,8 +12,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-import shutil
-import subprocess
 import sys
 import time
 from collections import Counter
@@ -25,6 +23,7 @@ from typing import Protocol
 
 import pytest
 
+from builds import CLIENTS, build_node, copy_client, run_tool
 from conformance import processes
 from conformance.driver import Driver, Hold, require
 from conformance.verdicts import LIMIT
@@ -33,7 +32,6 @@ from leasehold_lock._program import find_program
 
 pytestmark = pytest.mark.long
 
-CLIENTS = Path(__file__).parents[2]
 
 LIFETIME = (4.0, 12.0)
 """The range of seconds after which a process is killed and replaced."""
@@ -161,17 +159,11 @@ class Ledger:
 
 @pytest.fixture(scope="module")
 def drivers(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
-    """Build in copies, since the tests of each client may be running in the checkout."""
     place = tmp_path_factory.mktemp("drivers")
-    built = shutil.ignore_patterns("target", "node_modules", "dist")
-    java, node = (
-        shutil.copytree(CLIENTS / name, place / name, ignore=built) for name in ("java", "node")
-    )
-    run = partial(subprocess.run, check=True)
-    run(["mvn", "-B", "-q", "-Dquick", "-pl", "core", "-am", "test-compile"], cwd=java)
-    run(["npm", "ci", "--no-audit", "--no-fund"], cwd=node)
-    run(["npm", "run", "build"], cwd=node)
-    run(["go", "build", "-o", place / "go", "./driver"], cwd=CLIENTS / "go/dev")
+    java, node = copy_client("java", place), build_node(place)
+    run_tool(["mvn", "-B", "-q", "-Dquick", "-pl", "core", "-am", "test-compile"], cwd=java)
+    run_tool(["go", "build", "-o", place / "go", "./driver"], cwd=CLIENTS / "go/dev")
+
     classes = f"{java}/core/target/classes:{java}/core/target/test-classes"
     jvm = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
     return {

@@ -11,18 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from builds import CLIENTS
 from conftest import redis_server
 from databases import mariadb_server, postgres_server
 from leasehold_lock._program import find_program
-from sale.buyers import CLIENTS, LANGUAGES, Buyer, build
+from sale.buyers import LANGUAGES, Buyer, build
 from sale.scenes import Fault, Overlap, Sale
 from sale.stores import LockServer, RedisStore, SqlStore
 
 # The builds belong to no single test, and may have to download their dependencies.
 pytestmark = pytest.mark.timeout(func_only=True)
-
-USER_ENVIRONMENT = dict(os.environ)
-"""The build tools need their settings and caches in the home directory, which the tests replace."""
 
 GUIDE = (CLIENTS.parent / "docs/guides/fencing.md").read_text()
 
@@ -34,7 +32,7 @@ Stores = dict[str, SqlStore | RedisStore]
 
 @pytest.fixture(scope="module")
 def commands(tmp_path_factory: pytest.TempPathFactory) -> Commands:
-    return build(tmp_path_factory.mktemp("buyers"), USER_ENVIRONMENT)
+    return build(tmp_path_factory.mktemp("buyers"))
 
 
 @pytest.fixture(scope="module")

@@ -43,7 +43,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "redis_data_loss" | "redis_faults" | "redis_list" | "redis_model" | "redis_outages"
         | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
         | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
-        "metrics_file" | "nested" | "run" => &[&[Redis]],
+        "agent_tickets" | "metrics_file" | "nested" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "redis_services" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
@@ -84,6 +84,7 @@ pub fn of_python_file(name: &str) -> Needs {
         "backends" => &[Redis, Prometheus, Jaeger],
         "credentials" => &[Redis, Openssl],
         "languages" => &[Redis, Maven, Node, Go],
+        "queues" => &[Redis, Postgres, Node],
         "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
         _ => &[Redis],
     };

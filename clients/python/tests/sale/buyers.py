@@ -13,18 +13,15 @@ from __future__ import annotations
 
 import os
 import queue
-import shutil
 import signal
 import subprocess
 import sys
 import threading
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
+from builds import CLIENTS, build_node, copy_client, run_tool
 from leasehold_lock._program import find_program
-
-CLIENTS = Path(__file__).parents[3]
 
 LANGUAGES = ["Rust", "Python", "Spring", "Node.js", "Go"]
 
@@ -33,21 +30,14 @@ RESPONSE_TIMEOUT = 120.0
 
 _JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
 
-_run = partial(subprocess.run, check=True, stdin=subprocess.DEVNULL)
 
-
-def build(place: Path, environment: dict[str, str]) -> dict[str, list[str]]:
-    """Return the command of each buyer. Build in copies, since other tests use the checkout."""
-    built = shutil.ignore_patterns("target", "node_modules", "dist")
-    java = shutil.copytree(CLIENTS / "java", place / "java", ignore=built)
-    node = shutil.copytree(CLIENTS / "node", place / "node", ignore=built)
-
-    _run(["npm", "ci", "--no-audit", "--no-fund"], cwd=node, env=environment)
-    _run(["npm", "run", "build"], cwd=node, env=environment)
+def build(place: Path) -> dict[str, list[str]]:
+    """Return the command of each buyer."""
+    java, node = copy_client("java", place), build_node(place)
 
     # With -race, this shares its compiled packages with the Go tests.
     go_build = ["go", "build", "-race", "-buildvcs=false", "-o", f"{place}/go", "./buyer"]
-    _run(go_build, cwd=CLIENTS / "go/dev", env=environment)
+    run_tool(go_build, cwd=CLIENTS / "go/dev")
 
     python_path = f"PYTHONPATH={CLIENTS}:{CLIENTS}/python/src:{CLIENTS}/python/tests"
     return {
@@ -64,14 +54,16 @@ def _build_spring(java: Path) -> str:
     module = "spring-tests/boot-4"
     goals = ["package", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"]
     options = ["-Dquick", "-Dmaven.test.skip", "-Dmdep.outputFile=classpath", "-pl", module, "-am"]
-    _run(
+    run_tool(
         ["env", f"MAVEN_OPTS={' '.join(_JVM_OPTIONS)}", "mvn", "-B", "-q", *options, *goals],
         cwd=java,
     )
 
     libraries = (java / module / "classpath").read_text()
     sources = map(str, (java / module).glob("src/test/java/sale/*.java"))
-    _run(["javac", "-parameters", "-proc:none", "-cp", libraries, "-d", f"{java}/buyer", *sources])
+    run_tool(
+        ["javac", "-parameters", "-proc:none", "-cp", libraries, "-d", f"{java}/buyer", *sources]
+    )
     return f"{java}/buyer:{libraries}"
 
 

@@ -1,0 +1,214 @@
+"""The recipes of the jobs guide, with jobs that are duplicated, retried and killed at random.
+
+The guide's code runs beside a module `exports`. Each attempt of an account appends its ID to that
+account's file several times, so that attempts which overlap interleave there.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import groupby
+from pathlib import Path
+
+import pytest
+import redis
+
+from builds import CLIENTS, build_node
+from conftest import eventually
+from databases import postgres_server
+from leasehold_lock import Locks
+from sale.stores import SqlStore
+
+GUIDE = (CLIENTS.parent / "docs/guides/jobs.md").read_text()
+
+JOBS = 200
+
+CELERY_EXPORTS = """
+import json, os, pathlib, signal, time, uuid
+
+PLAN = json.loads(pathlib.Path("plan.json").read_text())
+
+def write_export(database, account):
+    log, attempt = pathlib.Path(f"{account}.log"), uuid.uuid4()
+    fate = "succeed" if log.exists() else PLAN[account]["first_attempt"]
+    database.execute("INSERT INTO export VALUES (%s)", [account])
+
+    for _ in range(3):
+        with log.open("a") as file:
+            print(attempt, file=file)
+        time.sleep(0.02)
+
+    if fate == "die":
+        os.kill(os.getpid(), signal.SIGKILL)
+    assert fate == "succeed"
+"""
+
+CELERY_PRODUCER = """
+from exports import PLAN
+from jobs import export, queue_export
+
+delay = export.delay
+export.delay = lambda *job: [delay(*job) for _ in range(PLAN[job[0]]["deliveries"])]
+for account in 2 * list(range(len(PLAN))):
+    queue_export(account)
+"""
+
+BULLMQ_EXPORTS = """
+import fs from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+
+export const PLAN = JSON.parse(fs.readFileSync("plan.json"));
+
+export async function writeExport(client, account) {
+  const [log, attempt] = [`${account}.log`, crypto.randomUUID()];
+  const fate = fs.existsSync(log) ? "succeed" : PLAN[account].first_attempt;
+  await client.query("INSERT INTO export VALUES ($1)", [account]);
+
+  for (let step = 0; step < 3; step++) {
+    fs.appendFileSync(log, `${attempt}\\n`);
+    await sleep(20);
+  }
+
+  // This also kills the worker's other jobs, wherever they are.
+  if (fate === "die") process.kill(process.pid, "SIGKILL");
+  if (fate === "fail") throw new Error("the export has failed");
+}
+"""
+
+BULLMQ_PRODUCER = """
+import { PLAN } from "./exports.mjs";
+import { queue, queueExport } from "./jobs.mjs";
+
+const add = queue.add.bind(queue);
+queue.add = async (name, job) => {
+  for (let n = 0; n < PLAN[job.account].deliveries; n++) await add(name, job);
+};
+for (const account of [...PLAN.keys(), ...PLAN.keys()]) await queueExport(account);
+await queue.close();
+"""
+
+BULLMQ_WORKER = """
+import { startWorker } from "./jobs.mjs";
+
+startWorker({ concurrency: 4, lockDuration: 2000, stalledInterval: 1000 });
+"""
+
+
+def recipe(language: str, one_second: int) -> str:
+    """Return code of the guide, with a shorter delay between two attempts."""
+    (code,) = re.findall(rf"```{language}\n(.*?)```", GUIDE, re.DOTALL)
+    return re.sub(r"RETRY_DELAY = \w+", f"RETRY_DELAY = {one_second}", code)
+
+
+def overlaps(steps: list[str]) -> bool:
+    return len(list(groupby(steps))) > len(set(steps))
+
+
+def test_interleaved_attempts_count_as_an_overlap() -> None:
+    assert overlaps(["a", "b", "a"])
+    assert not overlaps(["a", "a", "b"])
+
+
+@pytest.fixture
+def database(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlStore]:
+    with postgres_server() as address:
+        monkeypatch.setenv("DATABASE_URL", address)
+        monkeypatch.setenv("BROKER_URL", url)
+        monkeypatch.setenv("LEASEHOLD_URL", url)
+
+        store = SqlStore(address)
+        store.query(recipe("sql", 0), "CREATE TABLE export (account int)")
+        yield store
+
+
+def test_celery_runs_each_job_once(
+    database: SqlStore, locks: Locks, url: str, tmp_path: Path
+) -> None:
+    (tmp_path / "jobs.py").write_text(recipe("python", one_second=1))
+    (tmp_path / "exports.py").write_text(CELERY_EXPORTS)
+    producer = [sys.executable, "-c", CELERY_PRODUCER]
+    worker = [sys.executable, "-m", "celery", "-A", "jobs", "worker", "--concurrency", "3"]
+    worker += ["--loglevel", "CRITICAL", "--without-mingle", "--without-gossip"]
+
+    with redis.Redis.from_url(url) as broker:
+        queue_jobs(tmp_path, producer)
+        work_until(
+            tmp_path, worker, lambda: not broker.exists("celery", "unacked") and not locks.list()
+        )
+
+        assert_each_job_ran_once(tmp_path, database, broker)
+
+
+def test_bullmq_runs_each_job_once(
+    database: SqlStore, locks: Locks, url: str, tmp_path: Path
+) -> None:
+    place = build_node(tmp_path)
+    (place / "jobs.mjs").write_text(recipe("js", one_second=1000))
+    (place / "exports.mjs").write_text(BULLMQ_EXPORTS)
+    (place / "producer.mjs").write_text(BULLMQ_PRODUCER)
+    (place / "worker.mjs").write_text(BULLMQ_WORKER)
+    unfinished = [f"bull:exports:{state}" for state in ("wait", "active", "delayed")]
+
+    with redis.Redis.from_url(url) as broker:
+        queue_jobs(place, ["node", "producer.mjs"])
+        work_until(
+            place,
+            ["node", "worker.mjs"],
+            lambda: not broker.exists(*unfinished) and not locks.list(),
+        )
+
+        assert not broker.exists("bull:exports:failed")
+        assert_each_job_ran_once(place, database, broker)
+
+
+def queue_jobs(place: Path, producer: list[str]) -> None:
+    """The producer tries each account twice, and the second try must find its lock held."""
+    chance = random.Random(1)
+    fates = chance.choices(["succeed", "fail", "die"], weights=[70, 23, 7], k=JOBS)
+    plan = [{"deliveries": chance.randint(1, 3), "first_attempt": fate} for fate in fates]
+    (place / "plan.json").write_text(json.dumps(plan))
+
+    subprocess.run(producer, cwd=place, check=True)
+
+
+def work_until(place: Path, command: list[str], is_finished: Callable[[], bool]) -> None:
+    """Run two workers, and replace each that is killed."""
+
+    def start() -> subprocess.Popen[bytes]:
+        return subprocess.Popen(command, cwd=place, stdin=subprocess.DEVNULL, process_group=0)
+
+    workers = [start(), start()]
+    try:
+        while not is_finished():
+            assert all(each.poll() in (None, -signal.SIGKILL) for each in workers)
+            workers = [each if each.returncode is None else start() for each in workers]
+            time.sleep(0.1)
+    finally:
+        for worker in workers:
+            with suppress(ProcessLookupError):
+                os.killpg(worker.pid, signal.SIGKILL)
+            worker.wait()
+
+
+def assert_each_job_ran_once(place: Path, database: SqlStore, store: redis.Redis) -> None:
+    logs = {account: (place / f"{account}.log").read_text().split() for account in range(JOBS)}
+    attempts = Counter(len(set(steps)) for steps in logs.values())
+    print(f"jobs by their number of attempts: {dict(attempts)}")
+
+    assert [account for account, steps in logs.items() if overlaps(steps)] == []
+    assert sorted(database.query("SELECT account FROM export")) == list(range(JOBS))
+    assert attempts[1] < JOBS * 0.8
+    assert store.keys("leasehold:export:*") == []
+
+    # A worker that was stopped just now may still have been releasing the mutex of a duplicate.
+    eventually(lambda: not store.keys("leasehold:*:ticket:*"))
