@@ -11,6 +11,9 @@ use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::MinioServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::process::free_port;
+use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::sentinel::Deployment;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
 use serde_json::json;
@@ -322,4 +325,32 @@ fn commands_work_on_mysql() {
     check_commands(&server.url("app"));
     assert_no_doctor_lock(&server.query("SELECT name FROM app.leasehold_lock").join(" "));
     check_wait_timeout(&server.url("app"), |signal| server.signal(signal));
+}
+
+#[test]
+fn ticket_has_one_worker_on_redlock() {
+    let servers = [(); 3].map(|()| RedisServer::start());
+    let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+
+    check_one_worker_per_ticket(&TestDir::new(), &format!("redlock://{}", hosts.join(",")));
+}
+
+#[test]
+fn ticket_has_one_worker_on_sentinel() {
+    let deployment = Deployment::start(1);
+
+    check_one_worker_per_ticket(&TestDir::new(), &deployment.url());
+}
+
+#[test]
+fn ticket_has_one_worker_on_cluster() {
+    let bus = free_port().to_string();
+    let node = RedisServer::start_with(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
+    let send = |command: &str| node.send_inline(command).unwrap();
+    send("CONFIG SET cluster-announce-ip 127.0.0.1");
+    send("CLUSTER ADDSLOTSRANGE 0 16383");
+    wait_for("the cluster", || send("CLUSTER INFO").contains("cluster_state:ok").then_some(()));
+
+    let url = format!("redis+cluster://127.0.0.1:{}", node.port());
+    check_one_worker_per_ticket(&TestDir::new(), &url);
 }
