@@ -143,6 +143,8 @@ func WithShared(shared bool) Option {
 
 // WithKeepOnFailure makes [Client.DoResumed] keep the ticket valid for a retry if the work returns an
 // error or panics, or if this process dies. By default, the lock is released then.
+//
+// Do not defer [Hold.Release] in the work: an explicit release says that the job is done.
 func WithKeepOnFailure() Option {
 	return func(a *acquisition) {
 		if a.request.Ticket == nil {

@@ -2,6 +2,8 @@ package leasehold
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"time"
 )
 
@@ -66,7 +68,7 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	hold, sent := newHold(ctx, a.client, conn, &a.request), now()
 	hold.finishesJob.Store(a.request.KeepOnFailure)
 	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeDue))
-	if reply.err != nil {
+	if reply.err != nil && !reply.Busy {
 		a.abandon(hold)
 		return nil, resumeError(conn, reply)
 	}
@@ -94,6 +96,8 @@ func resumeError(conn *connection, reply *answer) error {
 		return &LostError{"", ReasonStore, reply.Message}
 	case reply.Error != "" && hello.Version > 0 && !hello.CanDetach:
 		return errCannotDetach
+	case strings.Contains(reply.Message, "unknown field"):
+		return errorf(errors.ErrUnsupported, "DoResumed takes only WithTimeout and WithKeepOnFailure, which need an agent newer than 0.3.0")
 	}
 	return reply.err
 }

@@ -2,11 +2,14 @@
 
 import { randomUUID } from "node:crypto";
 import { encode, warnOnce } from "./protocol.js";
+import { Timer } from "./timers.js";
 
 /** A password or a token, not percent-encoded, and optionally a user instead of the URL's. */
 export type Credentials = string | { user?: string | undefined; password: string };
 
 export type CredentialProvider = () => Credentials | PromiseLike<Credentials>;
+
+const PROVIDER_TIMEOUT = 10_000;
 
 const ids = new WeakMap<CredentialProvider, string>();
 
@@ -22,10 +25,24 @@ export async function credentialsRequest(provider: CredentialProvider): Promise<
   const request = { do: "credentials", wait: true };
 
   try {
-    return encode({ ...request, ...fieldsOf(await provider()) });
+    return encode({ ...request, ...fieldsOf(await callWithTimeout(provider)) });
   } catch (error) {
     warnOnce(`the credential provider has failed: ${String(error)}`);
     return encode(request);
+  }
+}
+
+/** A call that hangs must not stop later ones. */
+async function callWithTimeout(provider: CredentialProvider): Promise<Credentials> {
+  let timer: Timer | undefined;
+  const timeout = new Promise<never>((_, reject) => {
+    timer = new Timer(() => reject(new Error("it did not return in time"))).start(PROVIDER_TIMEOUT);
+  });
+
+  try {
+    return await Promise.race([provider(), timeout]);
+  } finally {
+    timer?.stop();
   }
 }
 

@@ -22,6 +22,7 @@ export interface Message {
   claims?: Record<string, string>;
   ticket?: string;
   worker?: string;
+  busy?: boolean;
   name?: string;
   names?: string[];
   permits?: [number, number];

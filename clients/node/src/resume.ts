@@ -39,7 +39,7 @@ export async function resume<T>(
       await new Promise((resolve) => hold.confirm((wake = resolve)));
     }
     if (cancelled) throw cancelled.reason;
-    if (answer.error) throw failureOf(answer, connection);
+    if (answer.error && !answer.busy) throw failureOf(answer, connection);
     session.link.hasSeenStore = true;
     if (!answer.token) {
       report?.fail(timeout ? "timeout" : "held");

@@ -33,8 +33,17 @@ GUIDE = (CLIENTS.parent / "docs/guides/jobs.md").read_text()
 
 JOBS = 200
 
+LOSE_MUTEX = """
+for _, mutex in ipairs(redis.call('KEYS', '*:ticket:*')) do
+  if redis.call('GET', KEYS[1]):find(mutex:match(':ticket:(.*)'), 1, true) then
+    return redis.call('INCRBY', 'lost mutexes', redis.call('DEL', mutex))
+  end
+end
+"""
+"""Deletes the mutex of one job's ticket, as a failover might."""
+
 CELERY_EXPORTS = """
-import json, os, pathlib, signal, time, uuid
+import json, os, pathlib, signal, subprocess, time, uuid
 
 PLAN = json.loads(pathlib.Path("plan.json").read_text())
 
@@ -50,7 +59,9 @@ def write_export(database, account):
 
     if fate == "die":
         os.kill(os.getpid(), signal.SIGKILL)
-    assert fate == "succeed"
+    if fate == "lose":
+        subprocess.run(PLAN[account]["lose_mutex"], check=True)
+    assert fate != "fail"
 """
 
 CELERY_PRODUCER = """
@@ -64,6 +75,7 @@ for account in 2 * list(range(len(PLAN))):
 """
 
 BULLMQ_EXPORTS = """
+import { execFileSync } from "node:child_process";
 import fs from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -82,6 +94,9 @@ export async function writeExport(client, account) {
   // This also kills the worker's other jobs, wherever they are.
   if (fate === "die") process.kill(process.pid, "SIGKILL");
   if (fate === "fail") throw new Error("the export has failed");
+
+  const [program, ...args] = PLAN[account].lose_mutex;
+  if (fate === "lose") execFileSync(program, args);
 }
 """
 
@@ -174,8 +189,16 @@ def test_bullmq_runs_each_job_once(
 def queue_jobs(place: Path, producer: list[str]) -> None:
     """The producer tries each account twice, and the second try must find its lock held."""
     chance = random.Random(1)
-    fates = chance.choices(["succeed", "fail", "die"], weights=[70, 23, 7], k=JOBS)
-    plan = [{"deliveries": chance.randint(1, 3), "first_attempt": fate} for fate in fates]
+    fates = chance.choices(["succeed", "fail", "die", "lose"], weights=[62, 23, 7, 8], k=JOBS)
+    lose_mutex = ["redis-cli", "-u", os.environ["LEASEHOLD_URL"], "EVAL", LOSE_MUTEX, "1"]
+    plan = [
+        {
+            "deliveries": chance.randint(1, 3),
+            "first_attempt": fate,
+            "lose_mutex": [*lose_mutex, f"leasehold:export:{account}"],
+        }
+        for account, fate in enumerate(fates)
+    ]
     (place / "plan.json").write_text(json.dumps(plan))
 
     subprocess.run(producer, cwd=place, check=True)
@@ -208,6 +231,7 @@ def assert_each_job_ran_once(place: Path, database: SqlStore, store: redis.Redis
     assert [account for account, steps in logs.items() if overlaps(steps)] == []
     assert sorted(database.query("SELECT account FROM export")) == list(range(JOBS))
     assert attempts[1] < JOBS * 0.8
+    assert store.get("lost mutexes")
     assert store.keys("leasehold:export:*") == []
 
     # A worker that was stopped just now may still have been releasing the mutex of a duplicate.

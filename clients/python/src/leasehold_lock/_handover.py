@@ -88,7 +88,10 @@ class Resumption(Acquisition):
             if "wait_ms" in self._request:
                 self._shorten_wait()
 
-        if "error" in (answer := call.answer):
+        answer = call.answer
+        if answer.get("busy"):
+            answer.pop("error", None)  # it is for clients of 0.3.0
+        if "error" in answer:
             error = protocol.error_of(answer)
             if isinstance(error, Lost):
                 error.reason = "store"

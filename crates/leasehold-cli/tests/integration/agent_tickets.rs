@@ -116,6 +116,33 @@ fn release_after_outage_waits_for_next_worker() {
 }
 
 #[test]
+fn attempt_lost_in_outage_leaves_reservation_to_later_workers() {
+    for ending in ["max_hold", "exit"] {
+        let mut job = Job::queue(json!({"ttl_ms": 4000}));
+        let proxy = Proxy::for_port(job.server.port());
+        let mut cut_off = Agent::start(&job.dir, &proxy.url());
+        let grant = cut_off.resume(&job.ticket);
+        proxy.reject_connections(true);
+        proxy.reset_connections();
+
+        if ending == "exit" {
+            *cut_off = cut_off.connect(json!({}));
+        } else {
+            cut_off.request("check", json!({"hold": grant["id"], "max_hold_ms": 0}));
+            assert!(!cut_off.release(&grant));
+        }
+
+        let failing = job.retry();
+        assert!(job.healthy.release(&failing));
+        proxy.reject_connections(false);
+        sleep(Duration::from_secs(3));
+
+        let retry = job.retry();
+        assert!(job.healthy.finish_job(&retry), "{ending}");
+    }
+}
+
+#[test]
 fn only_a_timeout_carries_resume_through_outage() {
     let job = Job::queue(json!({}));
     let proxy = Proxy::for_port(job.server.port());
@@ -161,6 +188,7 @@ fn retry_waits_for_lock_delay_only_after_a_death() {
 
     let retry = job.healthy.request("resume", json!({"ticket": job.ticket, "wait_ms": 3000}));
     assert_eq!(retry["busy"], true, "{retry}");
+    assert_eq!(retry["error"], "unavailable", "for a client of 0.3.0");
 }
 
 #[test]

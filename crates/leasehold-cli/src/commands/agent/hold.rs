@@ -3,7 +3,7 @@
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
-use super::worker::TicketWorker;
+use super::worker::{Ending, TicketWorker};
 use crate::os::now;
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
@@ -200,13 +200,15 @@ impl AgentHold {
 
     /// Releases the locks. If the store does not reply, they count as held until now, by our clock.
     ///
-    /// With `keep_on_failure`, a reservation is released only if its job `is_done`.
-    pub async fn release(self, client: &Client, is_done: bool) -> ReleaseResult {
+    /// With `keep_on_failure`, a reservation is released only if its job is done.
+    pub async fn release(self, client: &Client, ending: Ending) -> ReleaseResult {
         let name = self.guards()[0].resource().clone();
-        let starts_cooldown = self.starts_cooldown() && (is_done || !self.request.keep_on_failure);
+        let is_kept = self.keeps_reservation(ending);
+        let starts_cooldown = self.starts_cooldown() && !is_kept;
+        let lease = if self.worker.is_some() && !is_kept { "ticket" } else { "TTL" };
 
         let was_held = if self.worker.is_some() {
-            Box::pin(self.end_attempt(client, is_done, Duration::ZERO)).await
+            Box::pin(self.end_attempt(client, ending, Duration::ZERO)).await
         } else {
             // A downgrade in progress keeps the lock, and releases it when it completes.
             let is_ok = |it: &Released| matches!(it, Released::Released | Released::StillHeld(_));
@@ -220,7 +222,7 @@ impl AgentHold {
                 Some(warning)
             }
             None => Some(format!(
-                "the store did not confirm the release of {name}, so it may stay locked until its TTL expires"
+                "the store did not confirm the release of {name}, so it may stay locked until its {lease} expires"
             )),
             Some(_) => None,
         };
@@ -232,7 +234,7 @@ impl AgentHold {
     async fn end_attempt(
         mut self,
         client: &Client,
-        is_done: bool,
+        ending: Ending,
         delay: Duration,
     ) -> Option<bool> {
         let remaining = self.remaining();
@@ -242,7 +244,7 @@ impl AgentHold {
         let is_void = self.guards().iter().any(|guard| {
             matches!(guard.lost().now_or_never(), Some(LossReason::Store | LossReason::Revoked))
         });
-        if self.request.keep_on_failure && !is_done && !is_void {
+        if self.keeps_reservation(ending) && !is_void {
             drop(self);
             return worker.leave(delay).await.ok();
         }
@@ -253,7 +255,7 @@ impl AgentHold {
         drop(self);
 
         // As for any hold, only a release with a cooldown waits through an outage.
-        worker.finish(reservation, cooldown_end.min(now() + remaining)).await.ok()
+        worker.finish(reservation, ending, cooldown_end.min(now() + remaining)).await.ok()
     }
 
     /// Returns a handle that can release the locks after this hold is gone.
@@ -292,6 +294,10 @@ impl AgentHold {
         Ok(ticket)
     }
 
+    fn keeps_reservation(&self, ending: Ending) -> bool {
+        self.request.keep_on_failure && ending != Ending::Done
+    }
+
     fn starts_cooldown(&self) -> bool {
         now() < self.min_hold_end && !self.remaining().is_zero()
     }
@@ -307,14 +313,14 @@ impl AgentHold {
         let lock_delay = Duration::from_millis(self.request.lock_delay_ms);
 
         if self.worker.is_some() {
-            self.end_attempt(client, false, lock_delay).await;
+            self.end_attempt(client, Ending::Lost, lock_delay).await;
             return;
         }
 
         if lock_delay.is_zero() {
             // Without a cooldown, dropping the guards releases the locks.
             if self.starts_cooldown() {
-                self.release(client, false).await;
+                self.release(client, Ending::Lost).await;
             }
             return;
         }

@@ -127,6 +127,23 @@ impl BusyResponse {
     }
 }
 
+/// The response to a `resume` while another worker has the ticket.
+///
+/// A client of 0.3.0 expects no `busy` here. It reads the error, after which it may try again.
+#[derive(Debug, Serialize)]
+pub struct TicketBusyResponse {
+    busy: bool,
+    error: &'static str,
+    message: &'static str,
+}
+
+/// The only value of [`TicketBusyResponse`].
+pub const TICKET_BUSY: TicketBusyResponse = TicketBusyResponse {
+    busy: true,
+    error: "unavailable",
+    message: "another worker has resumed this ticket",
+};
+
 /// A lock that is in use with a different number of permits than the client requested.
 #[derive(Debug, Serialize)]
 pub struct CapacityMismatch {

@@ -24,6 +24,17 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A shorter wait may be over before a healthy store has responded.
 const SHORT_WAIT_LIMIT: Duration = Duration::from_secs(1);
 
+/// How a hold ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// The client has released it in time, and says that its job has succeeded.
+    Done,
+    /// The client has released it in time.
+    Released,
+    /// It was lost, or its client is gone. The queue will deliver its job again.
+    Lost,
+}
+
 /// The right to work on a ticket. Dropping it releases the mutex, and keeps the reservation.
 pub struct TicketWorker {
     client: Client,
@@ -142,6 +153,7 @@ impl TicketWorker {
     pub async fn finish(
         self,
         reservation: DetachedLocks,
+        ending: Ending,
         deadline: Instant,
     ) -> Result<bool, Error> {
         let mut result = self.release_reservation(&reservation).await;
@@ -158,19 +170,26 @@ impl TicketWorker {
                 Ok(was_held == Some(true))
             }
             Err(error) => {
-                spawn_local(timeout(HoldPolicy::MAX_TTL, self.finish_after_outage(reservation)));
+                let release = self.finish_after_outage(reservation, ending);
+                spawn_local(timeout(HoldPolicy::MAX_TTL, release));
                 Err(error)
             }
         }
     }
 
-    /// A reservation may last a day, so this acquires the mutex again if the outage outlasts it.
-    async fn finish_after_outage(mut self, reservation: DetachedLocks) -> Result<(), Error> {
+    /// A client that released in time has seen no error, so no retry will come for a reservation
+    /// that may last a day. Only then is the mutex acquired again if the outage outlasts it.
+    async fn finish_after_outage(
+        mut self,
+        reservation: DetachedLocks,
+        ending: Ending,
+    ) -> Result<(), Error> {
         loop {
             sleep(RETRY_DELAY).await;
 
             match self.release_reservation(&reservation).await {
                 Ok(Some(_)) => return Ok(()),
+                Ok(None) if ending == Ending::Lost => return Ok(()),
                 Ok(None) => self.mutex = Some(self.lock.acquire().await?),
                 Err(error) if is_outage(&error) => {}
                 Err(error) => return Err(error),

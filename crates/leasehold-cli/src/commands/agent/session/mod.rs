@@ -18,6 +18,7 @@ use super::responses::{
     AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
     LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
+use super::worker::Ending;
 use crate::os::now;
 use crate::os::peer::ClientConnection;
 use crate::output::view::{LockView, millis};
@@ -359,12 +360,16 @@ impl Session {
         let (remaining, session) = (self.time_left(hold_id, &mut hold, read_at), Rc::clone(self));
         hold.worker().inspect(|worker| worker.announce_exit());
 
-        // After a loss the client reports a failure, so its job will be retried.
-        let is_done = req.done && !remaining.is_zero();
+        let ending = if remaining.is_zero() {
+            Ending::Lost
+        } else if req.done {
+            Ending::Done
+        } else {
+            Ending::Released
+        };
         spawn_local(async move {
             let sole_claim = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
-            let ReleaseResult { was_held, warning } =
-                hold.release(&session.client(), is_done).await;
+            let ReleaseResult { was_held, warning } = hold.release(&session.client(), ending).await;
             let reported = if was_held { remaining } else { Duration::ZERO };
             session.outbox.respond(id, LeaseResponse::from(reported).with_warning(warning));
             // Only the release revealed this loss, so monitors do not know of it yet.

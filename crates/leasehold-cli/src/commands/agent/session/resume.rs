@@ -5,9 +5,9 @@ use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::detached::DetachedLocks;
 use crate::commands::agent::hold::AgentHold;
 use crate::commands::agent::requests::{AcquireRequest, ResumeRequest};
-use crate::commands::agent::responses::BusyResponse;
+use crate::commands::agent::responses::TICKET_BUSY;
 use crate::commands::agent::ticket::Ticket;
-use crate::commands::agent::worker::{RETRY_DELAY, TicketWorker, is_outage};
+use crate::commands::agent::worker::{Ending, RETRY_DELAY, TicketWorker, is_outage};
 use crate::os::now;
 use leasehold::{Client, Error, GuardSet, Instant, LockSet, ResourceName};
 use std::rc::Rc;
@@ -23,7 +23,7 @@ impl Session {
             // No await follows the grant, so a `release` finds either the wait or the hold.
             match session.take_over(&request, read_at).await {
                 Ok(Some(hold)) => return session.on_granted(id, hold, read_at),
-                Ok(None) => session.outbox.respond(id, BusyResponse::new(Vec::new())),
+                Ok(None) => session.outbox.respond(id, TICKET_BUSY),
                 Err(error) => session.outbox.fail(id, error),
             }
             session.claims.borrow_mut().remove(id);
@@ -105,7 +105,8 @@ impl Session {
         let _ = match locks.resume(|name| ticket.fence_of(name)).await? {
             Some(all) if all.guards().len() == ticket.lock_count() => return Ok((all, worker)),
             Some(rest) => {
-                worker.finish(DetachedLocks::new(client, rest.guards(), now()), now()).await
+                let rest = DetachedLocks::new(client, rest.guards(), now());
+                worker.finish(rest, Ending::Released, now()).await
             }
             None => worker.leave(Duration::ZERO).await,
         };

@@ -1,9 +1,16 @@
 package dev.leasehold;
 
+import java.util.Objects;
 import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 
 /** Sends fresh credentials whenever the agent wants them, until the connection ends. */
 final class CredentialSupply {
+  private static final long PROVIDER_TIMEOUT_SECONDS = 10;
+
   private final Connection connection;
   private final Callable<Credentials> provider;
   private volatile String lastFailure = "";
@@ -13,23 +20,34 @@ final class CredentialSupply {
     this.provider = provider;
   }
 
-  /** Returns at once, since the provider may block. */
+  /** Returns at once, since the provider may block. A call that hangs does not stop later ones. */
   void supply() {
+    FutureTask<String> fields = new FutureTask<>(() -> provider.call().fields());
+    connection.background.execute(fields);
     connection.background.execute(
         () ->
-            connection.longPoll("\"do\":\"credentials\",\"wait\":true" + fetch(), this::onAnswer));
+            connection.longPoll(
+                "\"do\":\"credentials\",\"wait\":true" + await(fields), this::onAnswer));
   }
 
   /** Returns no fields after a failure, so that the agent keeps the last credentials. */
-  private String fetch() {
+  private String await(FutureTask<String> fields) {
     try {
-      return provider.call().fields();
-    } catch (Exception e) {
-      if (!e.toString().equals(lastFailure)) {
-        lastFailure = e.toString();
-        connection.background.warn("the credential provider has failed: " + e);
-      }
+      return fields.get(PROVIDER_TIMEOUT_SECONDS, TimeUnit.SECONDS);
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
       return "";
+    } catch (ExecutionException | TimeoutException e) {
+      fields.cancel(true);
+      warnOf(Objects.requireNonNullElse(e.getCause(), e));
+      return "";
+    }
+  }
+
+  private void warnOf(Throwable failure) {
+    if (!failure.toString().equals(lastFailure)) {
+      lastFailure = failure.toString();
+      connection.background.warn("the credential provider has failed: " + failure);
     }
   }
 

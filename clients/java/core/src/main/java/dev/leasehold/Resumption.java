@@ -120,18 +120,27 @@ final class Resumption {
   }
 
   private void onAnswer(Message answer) {
-    if (answer.isError()) {
+    if (answer.isError() && !answer.has("busy")) {
       if (!result.isDone()) {
         abandon(); // a silent agent may still grant it
       }
-      boolean isLost = "lost".equals(answer.text("error"));
-      result.completeExceptionally(
-          isLost ? new LockLostException(answer.text("message", "")) : answer.toException());
+      result.completeExceptionally(failureOf(answer));
     } else if (answer.has("token")) {
       onGrant(answer);
     } else {
       result.completeExceptionally(new LockBusyException("another worker has resumed this ticket"));
     }
+  }
+
+  private static RuntimeException failureOf(Message answer) {
+    String message = answer.text("message", "");
+    if (message.contains("unknown field")) {
+      return new UnsupportedRequestException(
+          "the options of withResumed need an agent newer than 0.3.0");
+    }
+    return "lost".equals(answer.text("error"))
+        ? new LockLostException(message)
+        : answer.toException();
   }
 
   private void onGrant(Message answer) {

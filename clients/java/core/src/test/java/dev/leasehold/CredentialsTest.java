@@ -10,9 +10,13 @@ import org.junit.jupiter.api.Test;
 
 class CredentialsTest extends Fixture {
   private final AtomicBoolean failsOnce = new AtomicBoolean();
+  private final AtomicBoolean hangsOnce = new AtomicBoolean();
   private volatile String password;
 
-  private Credentials fetch() throws IOException {
+  private Credentials fetch() throws IOException, InterruptedException {
+    if (hangsOnce.getAndSet(false)) {
+      Thread.sleep(Long.MAX_VALUE);
+    }
     if (failsOnce.getAndSet(false)) {
       throw new IOException("the vault is sealed");
     }
@@ -33,6 +37,7 @@ class CredentialsTest extends Fixture {
         closing(Leasehold.builder().url(redis.url()).credentials(this::fetch).build());
 
     try (Hold hold = locks.acquire(name, DEFAULTS.ttl(Duration.ofMinutes(2)))) {
+      hangsOnce.set(true);
       failsOnce.set(true);
       rotate(redis, "second/@%");
 
