@@ -331,9 +331,10 @@ class Client:
 
         connection = self.connect()
         request = connection.ask("resume", fields)
-        if "busy" in result(request):
+        request.done.wait()
+        if "busy" in request.answer:
             raise Refusal("busy", "")
-        return self._hold(connection, request, request.answer)
+        return self._hold(connection, request, result(request))
 
     def _hold(self, connection: Connection, grant: Request, options: Message) -> Hold:
         hold = Hold(self, connection, grant, options.get("ttl_ms", 30_000) / 1000)
