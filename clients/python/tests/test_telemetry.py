@@ -344,6 +344,29 @@ def test_no_block_begins_if_its_lock_is_lost_while_a_listener_blocks(
     assert trace.get_current_span() is trace.INVALID_SPAN
 
 
+def test_a_block_waits_for_a_loss_that_another_thread_is_reporting(
+    locks: Locks, name: str, listener: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ended: list[object] = []
+    listener.on_ended = ended.append
+    is_reporting, has_left = threading.Event(), threading.Event()
+    start = threading.Thread.start
+
+    def stall_first_report(thread: threading.Thread) -> None:
+        if thread.name == "leasehold-event" and not is_reporting.is_set():
+            is_reporting.set()
+            has_left.wait(2)
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", stall_first_report)
+    with pytest.raises(Lost), locks.lock(name, ttl=SHORT_TTL, on_lost=lambda _: None):
+        locks.revoke(name)
+        assert is_reporting.wait(LIMIT)
+
+    assert len(ended) == 1
+    has_left.set()
+
+
 @pytest.mark.parametrize("style", ["with", "async with"])
 def test_a_listener_that_blocks_at_a_loss_delays_no_other_loss(
     locks: Locks, name: str, listener: Any, style: str

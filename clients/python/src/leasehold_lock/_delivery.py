@@ -19,14 +19,22 @@ class Delivery:
         self._event, self._earlier = event, earlier
         self._pid = os.getpid()
         self._thread: int | None = None
+        self._runners: list[object] = []
+        self._is_started = False
 
         self.done: Future[None] = Future()
         self.done.set_running_or_notify_cancel()  # so that a cancelled task cannot cancel it
+
+    def start(self) -> None:
+        """Start it, unless that has happened. The event runs once, even if two threads race."""
+        if self._is_started:
+            return
 
         try:
             _start(partial(contextvars.copy_context().run, self._run))
         except RuntimeError:  # the interpreter is exiting, or has no thread left
             self._run()
+        self._is_started = True
 
     def is_pending(self) -> bool:
         """Return whether another thread of this process has yet to finish it."""
@@ -34,8 +42,9 @@ class Delivery:
         return is_elsewhere and not self.done.done()
 
     def _run(self) -> None:
-        if self._thread is not None:
-            return  # a pool that could not start a thread has still queued this call
+        self._runners.append(runner := object())
+        if self._runners[0] is not runner:
+            return
         self._thread = threading.get_ident()
 
         try:

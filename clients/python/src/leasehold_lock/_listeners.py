@@ -106,7 +106,7 @@ class Report:
         self._attempt = Attempt()
         self._describe(request)
         self._began = self.granted = now()
-        self._unended = [self._attempt]
+        self._ends: list[object] = []
 
     def begin(self) -> None:
         """Report the start of the attempt."""
@@ -141,11 +141,21 @@ class Report:
 
     def end(self, ending: Call | None, loss: str) -> None:
         """Report the end of the hold. Only the first call does, even if two threads race."""
-        try:
-            self._unended.pop()
-        except IndexError:
+        if self._ends:
             return
-        self._dispatch(partial(self._end, ending, loss, now()), is_loss=bool(loss))
+
+        event = partial(self._end, ending, loss, now())
+        delivery = Delivery(event, self._delivery) if loss or self._needs_thread() else None
+
+        # One step decides the race, and gives the loser's `flush` the delivery to wait for.
+        self._ends.append(own := delivery or object())
+        if self._ends[0] is not own:
+            return
+
+        if delivery:
+            delivery.start()
+        else:
+            event()
 
     def _end(self, ending: Call | None, loss: str, when: float) -> None:
         attempt, answer = self._attempt, (ending and ending.answer) or {}
@@ -160,12 +170,17 @@ class Report:
                 attempt.release_time = when - ending.sent
         self._emit("on_ended")
 
-    def _dispatch(self, event: Callable[[], None], *, is_loss: bool = False) -> None:
-        """Keep the listeners off a thread or an event loop that may have losses to announce."""
-        if is_loss or self._delivery or self._may_block_loop():
-            self._delivery = Delivery(event, self._delivery)
+    def _dispatch(self, event: Callable[[], None]) -> None:
+        """Keep the listeners off an event loop, which may have losses to announce."""
+        if self._needs_thread():
+            delivery = Delivery(event, self._delivery)
+            delivery.start()
+            self._delivery = delivery
         else:
             event()
+
+    def _needs_thread(self) -> bool:
+        return self._delivery is not None or self._may_block_loop()
 
     def _may_block_loop(self) -> bool:
         is_in_loop = asyncio._get_running_loop() is not None
@@ -173,8 +188,10 @@ class Report:
 
     def flush(self) -> Generator[Future[None], None, None]:
         """Wait, as a flow, until the listeners have seen all events so far."""
-        if self._delivery and self._delivery.is_pending():
-            yield self._delivery.done
+        last = self._ends[0] if self._ends else self._delivery
+        if isinstance(last, Delivery) and last.is_pending():
+            last.start()  # an interrupt may have kept `end` from it
+            yield last.done
 
     def _describe(self, message: Message) -> None:
         if "ticket" in message:
