@@ -5,6 +5,7 @@
 use crate::random::Random;
 use leasehold::Instant;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator};
+use leasehold_core::{ClaimId, Verb};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -107,6 +108,8 @@ pub(crate) struct Transport {
     pub(crate) send: fn(usize, u64, NetworkRequest) -> Boxed<io::Result<NetworkResponse>>,
     /// Connects a host to the server with this name.
     pub(crate) connect: fn(usize, &str) -> Boxed<io::Result<DuplexStream>>,
+    /// Learns of a host's request for the lock with this name.
+    pub(crate) on_request: fn(usize, &str, ClaimId, Verb),
 }
 
 /// Starts a run with one process for each clock.
@@ -303,6 +306,14 @@ impl Simulator for VirtualRuntime {
     fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>> {
         let (client, network) = client_and_network();
         (network.send)(client, pool, request)
+    }
+
+    fn on_request(&self, lock: &str, claim: ClaimId, verb: Verb) {
+        // The guards that are left at the end of a run are dropped outside of their processes.
+        let pair = EXECUTOR.with_borrow(|executor| executor.running_process.zip(executor.network));
+        if let Some((client, network)) = pair {
+            (network.on_request)(client, lock, claim, verb);
+        }
     }
 }
 

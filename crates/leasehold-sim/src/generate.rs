@@ -1,8 +1,9 @@
 //! Generates the basic scene of a seed: its clients, their jobs and the network faults.
 
 use crate::executor::HostClock;
+use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
-use crate::scene::{Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, StoreKind};
+use crate::scene::{Host, Job, JobEnd, LockKind, LockOptions, Scene, StoreKind};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -165,5 +166,5 @@ fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
     let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);
     let from = random.up_to(ttl * 2);
     let until = if kind == Crash { from } else { from + random.up_to(max_length) };
-    Fault { kind, host, server: 0, from, until }
+    Fault { host, ..Fault::new(kind, from, until - from) }
 }

@@ -1,8 +1,10 @@
 //! The record of a run, for the checkers and the timeline.
 
 use crate::executor::now;
+use crate::fault::Fault;
 use crate::guarantee::Violation;
-use crate::scene::{Fault, Intervention, Job, OperatorAction, Scene};
+use crate::scene::{Intervention, Job, OperatorAction, Scene};
+use crate::waiting::WaitingTime;
 use crate::writes::Writes;
 use leasehold::{ClaimId, LossReason, Token};
 use std::cell::RefCell;
@@ -25,15 +27,25 @@ pub struct History {
     pub writes: Writes,
     /// The guarantees that were violated.
     pub violations: Vec<Violation>,
+    /// The scene's faults, and the aimed ones that have found their requests.
+    pub faults: Vec<Fault>,
+    /// How long jobs have waited, and how much of that the checkers have excused.
+    pub waiting: WaitingTime,
     /// When the run ended.
     pub end: Duration,
     /// The guards that jobs received before their deadlines, in grant order.
     pub(crate) holds: Vec<HoldRecord>,
     pub(crate) interventions: Vec<InterventionRecord>,
-    /// When Redis lost writes, or had two primaries.
+    /// When a network that was too slow became fast.
+    pub(crate) fast_since: Option<Duration>,
+    /// When etcd deleted the expired record of a lock.
+    pub(crate) expired_records: Vec<(Duration, String)>,
+    /// When the store lost writes, or had two primaries.
     pub(crate) data_losses: Vec<DataLoss>,
     /// How many jobs have neither finished nor crashed.
     pub(crate) unfinished: usize,
+    /// How many operators have a request to make or to finish.
+    pub(crate) busy_operators: usize,
     is_traced: bool,
     hasher: DefaultHasher,
 }
@@ -41,7 +53,7 @@ pub struct History {
 /// The progress and result of a job.
 #[derive(Clone, Debug)]
 pub struct Attempt {
-    /// The job.
+    /// The job, whose start counts from that of the scene.
     pub job: Job,
     /// When the job, already connected, started to acquire the lock.
     pub started: Option<Duration>,
@@ -55,6 +67,8 @@ pub struct Attempt {
     pub detached_renewal: Option<(Range<Duration>, bool)>,
     /// When the job stopped using the lock.
     pub released: Option<Duration>,
+    /// True if the job has awaited its release, and the store has replied.
+    pub is_release_confirmed: bool,
     /// When the job finished.
     pub finished: Option<Duration>,
 }
@@ -178,6 +192,7 @@ pub(crate) fn start(scene: &Scene, is_traced: bool) {
         loss: None,
         detached_renewal: None,
         released: None,
+        is_release_confirmed: false,
         finished: None,
     };
     HISTORY.set(History {
@@ -185,6 +200,7 @@ pub(crate) fn start(scene: &Scene, is_traced: bool) {
         requests: vec![0; scene.hosts.len()],
         crashes: vec![None; scene.hosts.len()],
         unfinished: scene.jobs.len(),
+        faults: scene.faults.clone(),
         is_traced,
         ..History::default()
     });

@@ -1,14 +1,15 @@
 //! Runs the jobs of a scene through the library's public API.
 
+use crate::aim::{self, Victim};
 use crate::check::safety;
 use crate::controls::{self, Control};
 use crate::executor::{self, now, sleep, sleep_until};
+use crate::fault::{AimedFault, Effect, Fault, FaultKind};
 use crate::history::{self, AcquireOutcome, Attempt, InterventionRecord, log};
 use crate::scene::{
-    Fault, FaultKind, Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Scene,
-    lock_name,
+    Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scene, lock_name,
 };
-use crate::{redis, stores};
+use crate::{calm, network, redis, stores};
 use futures_util::future::{Either, join_all, select};
 use leasehold::{Client, Durability, Error, Guard, Lock, Renewal};
 use std::future::pending;
@@ -20,21 +21,61 @@ use tokio::sync::OnceCell;
 /// Starts a task for each job, fault and intervention.
 pub(crate) fn start(scene: &Rc<Scene>) {
     let clients: Rc<[OnceCell<Client>]> = scene.hosts.iter().map(|_| OnceCell::new()).collect();
-    for (index, job) in scene.jobs.iter().enumerate() {
-        let task = JobTask { scene: Rc::clone(scene), index, job: *job };
-        executor::spawn(Some(job.host), task.run(Rc::clone(&clients)));
-    }
-    // Long-lived clients stay connected after their last job.
+    start_jobs(scene, Phase::Faults, &clients);
+
+    // This task also keeps long-lived clients connected after their last job.
+    let own_scene = Rc::clone(scene);
     executor::spawn(None, async move {
-        let _clients = clients;
+        if own_scene.has_calm_phase() {
+            calm::run_phases(&own_scene, |phase| start_jobs(&own_scene, phase, &clients)).await;
+        }
         pending().await
     });
+
     for fault in &scene.faults {
         executor::spawn(None, inject(*fault));
     }
     for intervention in &scene.interventions {
         executor::spawn(Some(intervention.host), intervene(Rc::clone(scene), *intervention));
     }
+    for fault in &scene.aimed_faults {
+        start_aimed(Rc::clone(scene), *fault);
+    }
+}
+
+fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>) {
+    for (index, job) in scene.jobs.iter().enumerate().filter(|(_, job)| job.phase == phase) {
+        let job = Job { start: now() + job.start, ..*job };
+        history::with(|history| history.attempts[index].job = job);
+
+        let task = JobTask { scene: Rc::clone(scene), index, job };
+        executor::spawn(Some(job.host), task.run(Rc::clone(clients)));
+    }
+}
+
+fn start_aimed(scene: Rc<Scene>, aimed: AimedFault) {
+    let trigger = aim::arm(&scene, aimed);
+
+    let Effect::Revoke(host) = aimed.effect else {
+        return executor::spawn(None, async {
+            if let Ok((_, faults)) = trigger.await {
+                join_all(faults.into_iter().map(inject)).await;
+            }
+        });
+    };
+
+    executor::spawn(Some(host), async move {
+        // Connecting after the request would take too long to hit it.
+        let client = connect(&scene, host).await;
+
+        if let Ok((Victim { lock, .. }, _)) = trigger.await {
+            history::with(|history| history.busy_operators += 1);
+            sleep(aimed.delay).await;
+            let action = OperatorAction::Revoke;
+            send_intervention(&client, Intervention { host, at: now(), lock, action }).await;
+        }
+        client.shutdown().await;
+    });
 }
 
 /// Injects a process or server fault. The network injects the other kinds.
@@ -46,14 +87,30 @@ async fn inject(fault: Fault) {
             log(host, format!("pauses for {:.1?}", fault.until - fault.from));
             executor::suspend(host, fault.until);
         }
+        (FaultKind::DeadConnections, _) => {
+            network::kill_connections(fault);
+            redis::inject(fault).await;
+        }
+        (FaultKind::DeleteRecord, _) => {
+            network::delete_record(LOCK_NAMES[0]);
+            redis::delete_lock(LOCK_NAMES[0]);
+            history::record_data_loss(fault, now()..now());
+        }
         _ => redis::inject(fault).await,
     }
 }
 
 async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
-    let Intervention { host, at, lock, action } = intervention;
-    sleep_until(at).await;
-    let client = connect(&scene, host).await;
+    history::with(|history| history.busy_operators += 1);
+    sleep_until(intervention.at).await;
+
+    let client = connect(&scene, intervention.host).await;
+    send_intervention(&client, intervention).await;
+    client.shutdown().await;
+}
+
+async fn send_intervention(client: &Client, intervention: Intervention) {
+    let Intervention { host, lock, action, .. } = intervention;
     let record =
         InterventionRecord { intervention, period: now()..Duration::MAX, has_succeeded: false };
     let index = history::with(|history| {
@@ -69,8 +126,8 @@ async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
     history::with(|history| {
         let record = &mut history.interventions[index];
         (record.period.end, record.has_succeeded) = (now(), result.unwrap_or(false));
+        history.busy_operators -= 1;
     });
-    client.shutdown().await;
 }
 
 async fn connect(scene: &Scene, host: usize) -> Client {
@@ -152,6 +209,8 @@ impl JobTask {
         safety::on_release(self.index);
         self.record(|attempt| attempt.released = Some(now()));
         self.log("releases");
+
+        let mut is_confirmed = self.job.end != JobEnd::Drop;
         for guard in guards {
             let result = match self.job.end {
                 JobEnd::Detach(delay) => self.detach(guard, delay).await,
@@ -160,8 +219,10 @@ impl JobTask {
             };
             if let Err(error) = result {
                 self.log(format_args!("release failed: {error}"));
+                is_confirmed = false;
             }
         }
+        self.record(|attempt| attempt.is_release_confirmed = is_confirmed);
     }
 
     /// Stops early if a lock is lost.
@@ -184,6 +245,7 @@ impl JobTask {
             [first, second] => first.run(second.run(work)).await.flatten(),
             _ => guards[0].run(work).await,
         };
+        guards.iter().for_each(|guard| safety::check_lease(self.index, &self.scene, guard));
         safety::on_work_end(self.index, started, result.is_ok());
     }
 
@@ -216,7 +278,8 @@ impl JobTask {
         let before = requests();
         self.record(|attempt| attempt.started = Some(now()));
         let limit = timeout.map(|it| format!(" within {it:.1?}")).unwrap_or_default();
-        self.log(format_args!("wants {kind:?} {}{limit}", lock_name(lock)));
+        let phase = if self.job.phase == Phase::Calm { " (calm)" } else { "" };
+        self.log(format_args!("wants {kind:?} {}{limit}{phase}", lock_name(lock)));
         let (guards, outcome) = match self.acquire_or_cancel(client).await {
             Some(Ok(guards)) if guards.is_empty() => (guards, AcquireOutcome::Busy),
             Some(Ok(guards)) => (guards, AcquireOutcome::Granted),

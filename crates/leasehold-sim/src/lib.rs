@@ -3,10 +3,13 @@
 //! A [`Campaign`] generates a [`Scene`] from a seed, and [`run`] simulates it in virtual time and
 //! checks the guarantees. See `docs/internals/simulator.md`.
 
+mod aim;
+mod calm;
 mod check;
 mod controls;
 mod crowd;
 mod executor;
+mod fault;
 mod generate;
 mod guarantee;
 mod history;
@@ -17,23 +20,27 @@ mod redis;
 mod scene;
 mod shrink;
 mod stores;
+mod swarm;
 mod timeline;
 mod variations;
+mod waiting;
 mod writes;
 
 pub use controls::Control;
 pub use crowd::CrowdFigures;
 pub use executor::HostClock;
+pub use fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
 pub use generate::{Size, generate};
 pub use guarantee::{Guarantee, Violation};
 pub use history::{AcquireOutcome, Attempt, History, HostEvent};
 pub use redis::RedisModel;
 pub use scene::{
-    Fault, FaultKind, Host, Intervention, Job, JobEnd, LockKind, LockOptions, OperatorAction,
-    Scene, StoreKind,
+    Host, Intervention, Job, JobEnd, LockKind, LockOptions, OperatorAction, Phase, Scene, StoreKind,
 };
 pub use shrink::shrink;
 pub use timeline::Timeline;
+pub use variations::vary;
+pub use waiting::WaitingTime;
 pub use writes::Writes;
 
 use clap::ValueEnum;
@@ -41,6 +48,7 @@ use std::ops::Range;
 use std::panic::catch_unwind;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -55,7 +63,11 @@ pub fn run_traced(scene: &Scene) -> History {
 }
 
 fn simulate(scene: &Scene, is_traced: bool) -> History {
-    let transport = executor::Transport { send: network::send, connect: redis::connect };
+    let transport = executor::Transport {
+        send: network::send,
+        connect: redis::connect,
+        on_request: aim::on_request,
+    };
     executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock), transport);
     history::start(scene, is_traced);
     let result = catch_unwind(|| {
@@ -65,6 +77,7 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
         jobs::start(&scene);
         executor::run(time_limit(&scene), || history::with(|history| history.unfinished == 0));
     });
+    aim::disarm_all();
     let guards = check::safety::finish();
     let mut history = history::finish();
     drop(guards);
@@ -72,7 +85,7 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
     redis::finish();
     history.writes = network::finish();
     match result {
-        Ok(()) => history.violations.extend(check::find_violations(scene, &history)),
+        Ok(()) => check::check_run(scene, &mut history),
         Err(_) => {
             let (at, details) = (history.end, "see the panic message".to_owned());
             history.violations.push(Violation { guarantee: Guarantee::NoPanic, at, details });
@@ -84,11 +97,10 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
 
 /// Long enough to run all jobs sequentially, even if each of them leaves a lease behind.
 fn time_limit(scene: &Scene) -> Duration {
-    if !check::is_fast_enough(scene) {
-        // The jobs may never finish.
-        let ends = scene.jobs.iter().map(|job| job.start + job.options.ttl * 4);
-        return ends.max().unwrap_or_default();
+    if !check::is_fast_enough(scene) && !scene.has_calm_phase() {
+        return calm::end_of_slow_network(scene);
     }
+
     let jobs = scene.jobs.iter().map(|job| job.work + job.options.min_hold + job.options.ttl * 4);
     Duration::from_secs(600) + jobs.sum::<Duration>()
 }
@@ -102,28 +114,43 @@ pub struct Campaign {
     pub control: Option<Control>,
 }
 
+/// What a range of seeds has shown.
+#[derive(Debug, Default)]
+pub struct SearchResult {
+    /// The failing seeds in order, with their first violations.
+    pub failures: Vec<(u64, Violation)>,
+    /// The sum over all scenes.
+    pub waiting: WaitingTime,
+}
+
 impl Campaign {
     /// Generates the scene of a seed.
     pub fn scene(self, seed: u64) -> Scene {
-        Scene { control: self.control, ..variations::vary(generate(seed, self.size)) }
+        let scene = swarm::specialize(vary(generate(seed, self.size)));
+        Scene { control: self.control, ..calm::add_jobs(scene) }
     }
 
-    /// Runs the seeds in parallel. Returns the failing seeds in order, with their first violations.
-    pub fn search(self, seeds: Range<u64>) -> Vec<(u64, Violation)> {
+    /// Runs the seeds in parallel.
+    pub fn search(self, seeds: Range<u64>) -> SearchResult {
         let next = AtomicU64::new(seeds.start);
+        let result = Mutex::new(SearchResult::default());
         let worker = || {
             let next_seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-            let failure =
-                |seed| Some((seed, run(&self.scene(seed)).violations.into_iter().next()?));
-            next_seeds.take_while(|seed| *seed < seeds.end).filter_map(failure).collect::<Vec<_>>()
+            for seed in next_seeds.take_while(|seed| *seed < seeds.end) {
+                let history = run(&self.scene(seed));
+
+                let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
+                result.waiting += history.waiting;
+                result.failures.extend(history.violations.into_iter().next().map(|it| (seed, it)));
+            }
         };
+
         let threads = thread::available_parallelism().map_or(1, usize::from);
-        let mut failures: Vec<_> = thread::scope(|scope| {
-            let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-            workers.into_iter().flat_map(|it| it.join().expect("`run` catches panics")).collect()
-        });
-        failures.sort_by_key(|(seed, _)| *seed);
-        failures
+        thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(worker))));
+
+        let mut result = result.into_inner().unwrap_or_else(PoisonError::into_inner);
+        result.failures.sort_by_key(|(seed, _)| *seed);
+        result
     }
 
     /// Describes a failure: its seed, the command that replays it, and the shrunk scene's timeline.

@@ -2,7 +2,8 @@
 
 use clap::{Parser, Subcommand};
 use leasehold_sim::{
-    Campaign, Control, CrowdFigures, Scene, Size, StoreKind, Timeline, run, run_traced, shrink,
+    Campaign, Control, CrowdFigures, Scene, SearchResult, Size, StoreKind, Timeline, run,
+    run_traced, shrink,
 };
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -92,7 +93,8 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
 
 fn search(campaign: Campaign, args: &Args) -> bool {
     let started = Instant::now();
-    let failures = campaign.search(args.from..args.from.saturating_add(args.seeds));
+    let SearchResult { failures, waiting } =
+        campaign.search(args.from..args.from.saturating_add(args.seeds));
     let elapsed = started.elapsed();
     for (seed, violation) in &failures {
         let scene = campaign.scene(*seed);
@@ -102,7 +104,7 @@ fn search(campaign: Campaign, args: &Args) -> bool {
             violation.guarantee, violation.details
         );
     }
-    println!("{} scenes in {elapsed:.1?}, {} failed", args.seeds, failures.len());
+    println!("{} scenes in {elapsed:.1?}, {} failed; {waiting}", args.seeds, failures.len());
     if let Some((seed, violation)) = failures.first() {
         println!("\n{}", campaign.report(*seed, violation));
     }

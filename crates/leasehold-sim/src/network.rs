@@ -1,14 +1,15 @@
 //! Carries requests between clients and stores, with latency and faults.
 
 use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
+use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::scene::{Fault, FaultKind, Scene};
+use crate::scene::Scene;
 use crate::stores::{self, Store};
 use crate::writes::Writes;
 use leasehold::ClaimId;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
 use std::rc::Rc;
@@ -19,7 +20,7 @@ use tokio::sync::oneshot;
 /// An HTTP connection is closed after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const MAX_DELAY: Duration = Duration::from_secs(12);
+pub(crate) const MAX_DELAY: Duration = Duration::from_secs(12);
 
 /// How often TCP repeats an attempt to connect.
 pub(crate) const SYN_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +30,9 @@ struct Network {
     store: Box<dyn Store>,
     /// The arrival time of the last request of each connection pool.
     last_arrivals: BTreeMap<u64, Duration>,
+    /// The host of each connection pool.
+    pool_hosts: BTreeMap<u64, usize>,
+    dead_pools: BTreeSet<u64>,
 }
 
 thread_local! {
@@ -37,7 +41,13 @@ thread_local! {
 
 pub(crate) fn start(scene: Rc<Scene>) {
     let store = stores::new(&scene);
-    NETWORK.set(Some(Network { scene, store, last_arrivals: BTreeMap::new() }));
+    NETWORK.set(Some(Network {
+        scene,
+        store,
+        last_arrivals: BTreeMap::new(),
+        pool_hosts: BTreeMap::new(),
+        dead_pools: BTreeSet::new(),
+    }));
 }
 
 /// Shuts the store down, and returns its write counters.
@@ -62,19 +72,58 @@ pub(crate) fn latency(route: Route, delay_fault: FaultKind) -> Duration {
     with(|network| network.latency(route, delay_fault))
 }
 
-/// True for half of the messages while a fault of this kind is active.
+/// True if an active fault of this kind affects a message.
 pub(crate) fn is_hit_by(route: Route, kind: FaultKind) -> bool {
-    with(|network| network.is_hit_by(route, kind))
+    let faults = active_faults(|fault| fault.kind == kind && fault.affects(route.host));
+
+    faults.iter().any(|fault| fault.is_certain)
+        || !faults.is_empty() && with_random(|random| random.percent(50))
+}
+
+pub(crate) fn active_faults(is_wanted: impl Fn(&Fault) -> bool) -> Vec<Fault> {
+    let is_active = |fault: &Fault| is_wanted(fault) && (fault.from..fault.until).contains(&now());
+    history::with(|history| history.faults.iter().copied().filter(is_active).collect())
+}
+
+fn is_partitioned(route: Route) -> bool {
+    end_of_partition(route).is_some()
+}
+
+fn end_of_partition(route: Route) -> Option<Duration> {
+    let partitions = active_faults(|fault| match fault.kind {
+        FaultKind::Partition => true,
+        FaultKind::Unreachable => route.server == Some(fault.server),
+        _ => false,
+    });
+    partitions.iter().filter(|fault| fault.affects(route.host)).map(|fault| fault.until).max()
+}
+
+/// Makes the open connections of the affected hosts drop everything from now on.
+pub(crate) fn kill_connections(fault: Fault) {
+    with(|network| {
+        let affected = network.pool_hosts.iter().filter(|(_, host)| fault.affects(**host));
+        network.dead_pools.extend(affected.map(|(pool, _)| *pool));
+    });
+}
+
+async fn hang_if_dead(pool: u64) {
+    if with(|network| network.dead_pools.contains(&pool)) {
+        pending().await
+    }
+}
+
+pub(crate) fn delete_record(name: &str) {
+    with(|network| network.store.delete_record(name));
 }
 
 pub(crate) fn connect_time() -> Duration {
-    with(|network| network.scene.round_trip * network.scene.handshake_rtts)
+    with(|network| network.round_trip() * network.scene.handshake_rtts)
 }
 
 /// Returns true if the route was partitioned.
 pub(crate) async fn wait_until_reachable(route: Route) -> bool {
     let started = now();
-    while let Some(end) = with(|network| network.end_of_partition(route)) {
+    while let Some(end) = end_of_partition(route) {
         sleep_until(end).await;
     }
     now() > started
@@ -82,8 +131,8 @@ pub(crate) async fn wait_until_reachable(route: Route) -> bool {
 
 /// When a write that a Redis primary executes now reaches its replicas.
 pub(crate) fn replication_arrival(server: usize) -> Duration {
-    let is_lag = |fault: &&Fault| fault.kind == FaultKind::ReplicationLag && fault.server == server;
-    let lag_end = with(|network| network.active_faults().filter(is_lag).map(|it| it.until).max());
+    let is_lag = |fault: &Fault| fault.kind == FaultKind::ReplicationLag && fault.server == server;
+    let lag_end = active_faults(is_lag).iter().map(|it| it.until).max();
     lag_end.unwrap_or(now()) + with_random(|random| random.up_to(Duration::from_millis(2)))
 }
 
@@ -107,7 +156,8 @@ pub(crate) fn send(
         let (sender, response) = oneshot::channel();
         executor::spawn(None, async move {
             sleep_until(arrival).await;
-            if with(|network| !network.scene.store.is_http() && network.is_partitioned(route)) {
+            hang_if_dead(pool).await;
+            if with(|network| !network.scene.store.is_http()) && is_partitioned(route) {
                 let outlasts = outlasts_partition(route, || sender.is_closed()).await;
                 // Only an attempt to connect succeeds then: later requests may have overtaken this one.
                 if !(outlasts && is_first) {
@@ -117,10 +167,11 @@ pub(crate) fn send(
             let Some(mut response) = with(|network| network.execute(route, &request)) else {
                 return;
             };
-            let committed = now() + with(|network| network.store.response_delay());
+            let committed = now() + with(|network| network.commit_time());
             let arrival = committed + latency(route, FaultKind::DelayReplies);
-            response.stream = response.stream.map(|stream| forward(route, stream, arrival));
+            response.stream = response.stream.map(|stream| forward(route, pool, stream, arrival));
             sleep_until(arrival).await;
+            hang_if_dead(pool).await;
             let _ = sender.send(Ok(response));
         });
         match response.await {
@@ -137,7 +188,7 @@ async fn outlasts_partition(route: Route, is_abandoned: impl Fn() -> bool) -> bo
     if with_random(|random| random.percent(50)) {
         return false;
     }
-    while with(|network| network.is_partitioned(route)) && !is_abandoned() {
+    while is_partitioned(route) && !is_abandoned() {
         sleep(SYN_INTERVAL).await;
     }
     !is_abandoned()
@@ -146,13 +197,15 @@ async fn outlasts_partition(route: Route, is_abandoned: impl Fn() -> bool) -> bo
 /// Delivers the messages of a subscription in order, none of them before `arrival`.
 fn forward(
     route: Route,
+    pool: u64,
     mut messages: UnboundedReceiver<Vec<u8>>,
     mut arrival: Duration,
 ) -> UnboundedReceiver<Vec<u8>> {
     let (sender, receiver) = unbounded_channel();
     executor::spawn(None, async move {
         while let Some(message) = messages.recv().await.filter(|_| !sender.is_closed()) {
-            let copies = with(|network| network.notification_copies(route));
+            hang_if_dead(pool).await;
+            let copies = notification_copies(route);
             // Half of the losses break the connection, and the others go unnoticed.
             if copies == 0 && with_random(|random| random.percent(50)) {
                 return;
@@ -171,27 +224,23 @@ fn forward(
     receiver
 }
 
+fn notification_copies(route: Route) -> usize {
+    if is_partitioned(route) || is_hit_by(route, FaultKind::LoseReplies) {
+        return 0;
+    }
+    1 + usize::from(is_hit_by(route, FaultKind::Duplicate))
+}
+
 impl Network {
-    fn active_faults(&self) -> impl Iterator<Item = &Fault> {
-        self.scene.faults.iter().filter(|fault| (fault.from..fault.until).contains(&now()))
+    fn round_trip(&self) -> Duration {
+        let is_fast = history::with(|history| history.fast_since.is_some());
+        if is_fast { self.scene.fast_round_trip() } else { self.scene.round_trip }
     }
 
-    fn is_hit_by(&self, route: Route, kind: FaultKind) -> bool {
-        let applies = |fault: &Fault| fault.kind == kind && fault.affects(route.host);
-        self.active_faults().any(applies) && with_random(|random| random.percent(50))
-    }
-
-    fn is_partitioned(&self, route: Route) -> bool {
-        self.end_of_partition(route).is_some()
-    }
-
-    fn end_of_partition(&self, route: Route) -> Option<Duration> {
-        let partitions = self.active_faults().filter(|fault| match fault.kind {
-            FaultKind::Partition => true,
-            FaultKind::Unreachable => route.server == Some(fault.server),
-            _ => false,
-        });
-        partitions.filter(|fault| fault.affects(route.host)).map(|fault| fault.until).max()
+    /// A store that was too slow also commits quickly once its network is fast.
+    fn commit_time(&self) -> Duration {
+        let speedup = self.scene.round_trip.div_duration_f64(self.round_trip());
+        self.store.response_delay().div_f64(speedup)
     }
 
     fn handshake_time(&self, pool: u64) -> Duration {
@@ -199,13 +248,13 @@ impl Network {
         if self.last_arrivals.get(&pool).is_some_and(is_open) {
             return Duration::ZERO;
         }
-        self.scene.round_trip * self.scene.handshake_rtts
+        self.round_trip() * self.scene.handshake_rtts
     }
 
     /// 40 to 60 % of the round trip, or longer if the fault hits the message.
     fn latency(&self, route: Route, delay_fault: FaultKind) -> Duration {
-        let round_trip = self.scene.round_trip;
-        let extra = if self.is_hit_by(route, delay_fault) { MAX_DELAY } else { round_trip / 5 };
+        let round_trip = self.round_trip();
+        let extra = if is_hit_by(route, delay_fault) { MAX_DELAY } else { round_trip / 5 };
         round_trip * 2 / 5 + with_random(|random| random.up_to(extra))
     }
 
@@ -216,30 +265,24 @@ impl Network {
             arrival = arrival.max(*last + Duration::from_nanos(1));
         }
         *last = arrival;
+        self.pool_hosts.insert(pool, route.host);
         arrival
-    }
-
-    fn notification_copies(&self, route: Route) -> usize {
-        if self.is_partitioned(route) || self.is_hit_by(route, FaultKind::LoseReplies) {
-            return 0;
-        }
-        1 + usize::from(self.is_hit_by(route, FaultKind::Duplicate))
     }
 
     /// `None` if the request or its response is lost.
     fn execute(&mut self, route: Route, request: &NetworkRequest) -> Option<NetworkResponse> {
-        if self.is_partitioned(route) {
+        if is_partitioned(route) {
             return None;
         }
-        let mut response = if self.is_hit_by(route, FaultKind::Throttle) {
+        let mut response = if is_hit_by(route, FaultKind::Throttle) {
             NetworkResponse { headers: vec![("retry-after", "1".into())], ..stores::status(429) }
-        } else if self.is_hit_by(route, FaultKind::Unavailable) {
+        } else if is_hit_by(route, FaultKind::Unavailable) {
             if with_random(|random| random.percent(50)) {
                 self.store.execute(request);
             }
             stores::status(503)
         } else {
-            if self.scene.store.is_http() && self.is_hit_by(route, FaultKind::Duplicate) {
+            if self.scene.store.is_http() && is_hit_by(route, FaultKind::Duplicate) {
                 self.store.execute(request);
             }
             self.store.execute(request)
@@ -254,6 +297,6 @@ impl Network {
             let (method, body) = (&request.method, String::from_utf8_lossy(&request.body));
             format!("{method} {target} -> {} {body:?}", response.status)
         });
-        (!self.is_hit_by(route, FaultKind::LoseReplies)).then_some(response)
+        (!is_hit_by(route, FaultKind::LoseReplies)).then_some(response)
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::controls::Control;
 use crate::executor::HostClock;
+use crate::fault::{AimedFault, Fault};
 use std::time::Duration;
 
 /// A store, its clients, their work and the faults. Equal scenes give equal runs.
@@ -25,6 +26,8 @@ pub struct Scene {
     pub jobs: Vec<Job>,
     /// The faults to inject.
     pub faults: Vec<Fault>,
+    /// The faults that wait for a request.
+    pub aimed_faults: Vec<AimedFault>,
     /// The operators' requests.
     pub interventions: Vec<Intervention>,
     /// A deliberate bug in every client.
@@ -76,7 +79,9 @@ pub struct Host {
 pub struct Job {
     /// The index of the job's host.
     pub host: usize,
-    /// When the job starts.
+    /// The phase of the scene. The jobs of a scene are sorted by it.
+    pub phase: Phase,
+    /// When the job starts, counted from the start of its phase.
     pub start: Duration,
     /// The index of the lock.
     pub lock: usize,
@@ -92,6 +97,17 @@ pub struct Job {
     pub end: JobEnd,
     /// The options of the lock.
     pub options: LockOptions,
+}
+
+/// A part of a scene. It starts after the jobs of the previous one have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// Faults happen, and the network may be too slow.
+    Faults,
+    /// The faults are over, and a new client waits for whatever they have left behind.
+    Recovery,
+    /// The checkers excuse nothing that has happened before.
+    Calm,
 }
 
 /// A kind of lock.
@@ -165,64 +181,6 @@ pub enum OperatorAction {
     Resize(u32),
 }
 
-/// A failure that is injected for a period.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Fault {
-    /// The kind of fault.
-    pub kind: FaultKind,
-    /// The index of the affected host; `None` for all.
-    pub host: Option<usize>,
-    /// For a server fault, the index of the Redlock server or Cluster shard. Otherwise 0.
-    pub server: usize,
-    /// When the fault starts.
-    pub from: Duration,
-    /// When the fault ends.
-    pub until: Duration,
-}
-
-/// What a fault does. Network faults affect about half of the messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FaultKind {
-    /// Requests arrive late, even after their sender has given up.
-    DelayRequests,
-    /// Responses and notifications arrive late.
-    DelayReplies,
-    /// Requests are executed, but responses and notifications are lost.
-    LoseReplies,
-    /// Notifications arrive twice, and a proxy sends HTTP requests twice.
-    Duplicate,
-    /// Requests are rejected with 429.
-    Throttle,
-    /// Requests get 503, before or after they were executed.
-    Unavailable,
-    /// No message gets through.
-    Partition,
-    /// No message gets through to one Redis server, or to the first store of a fallback.
-    Unreachable,
-    /// The process is stopped.
-    Pause,
-    /// The process is killed.
-    Crash,
-    /// Redis empties its script cache.
-    ForgetScripts,
-    /// Redis deletes all keys.
-    Flush,
-    /// Redis is down, and returns with its data.
-    Restart,
-    /// Redis is down, and returns without its data.
-    RestartEmpty,
-    /// The replicas receive no writes.
-    ReplicationLag,
-    /// The primary's process is killed. At the end of the fault, a replica is promoted.
-    PrimaryKilled,
-    /// The primary's host stops responding. At the end of the fault, a replica is promoted.
-    PrimaryVanishes,
-    /// A replica is promoted, and the old primary accepts writes until the end of the fault.
-    SplitBrain,
-    /// The slot of the first lock moves to another shard.
-    MigrateSlot,
-}
-
 /// The names of the first locks, which a lock set acquires.
 pub(crate) const LOCK_NAMES: [&str; 2] = ["a", "b"];
 
@@ -250,6 +208,7 @@ impl Scene {
             hosts,
             jobs,
             faults,
+            aimed_faults: Vec::new(),
             interventions,
             control,
         }
@@ -266,6 +225,15 @@ impl Scene {
         let index = self.hosts.len();
         self.hosts.push(host);
         self.jobs.extend(jobs.into_iter().map(|job| Job { host: index, ..job }));
+    }
+
+    pub(crate) fn has_calm_phase(&self) -> bool {
+        self.jobs.last().is_some_and(|job| job.phase != Phase::Faults)
+    }
+
+    /// The round trip after a network that was too slow has become fast.
+    pub(crate) fn fast_round_trip(&self) -> Duration {
+        self.round_trip.min(Duration::from_millis(10))
     }
 
     /// True if the tasks of two jobs wait in one local queue.
@@ -311,6 +279,10 @@ impl StoreKind {
         self.has_replicas() || matches!(self, Redis | Redlock | RedisFallback)
     }
 
+    pub(crate) fn is_bucket(self) -> bool {
+        matches!(self, StoreKind::Bucket | StoreKind::BucketWithoutTimes)
+    }
+
     pub(crate) fn is_http(self) -> bool {
         !self.has_clock() && self != StoreKind::Etcd
     }
@@ -337,7 +309,18 @@ impl Job {
     /// Creates a job with a blocking acquire and the default options.
     pub fn new(kind: LockKind, start: Duration, work: Duration) -> Job {
         let (end, options) = (JobEnd::Release, LockOptions::default());
-        Job { host: 0, start, lock: 0, kind, timeout: None, cancels: false, work, end, options }
+        Job {
+            host: 0,
+            phase: Phase::Faults,
+            start,
+            lock: 0,
+            kind,
+            timeout: None,
+            cancels: false,
+            work,
+            end,
+            options,
+        }
     }
 
     pub(crate) fn uses(&self, lock: usize) -> bool {
@@ -377,16 +360,5 @@ impl LockKind {
         let permits = |kind| if let LockKind::Permits(permits) = kind { permits } else { 0 };
         let is_shared = !kinds.clone().any(LockKind::is_exclusive);
         kinds.clone().count() == 1 || is_shared && kinds.map(permits).sum::<u32>() <= limit
-    }
-}
-
-impl Fault {
-    /// Creates a fault that affects all hosts, or the first server.
-    pub fn new(kind: FaultKind, from: Duration, length: Duration) -> Fault {
-        Fault { kind, host: None, server: 0, from, until: from + length }
-    }
-
-    pub(crate) fn affects(&self, host: usize) -> bool {
-        self.host.is_none_or(|affected| affected == host)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::executor::HostClock;
 use crate::guarantee::Guarantee;
-use crate::scene::{Host, LockOptions, Scene};
+use crate::scene::{Host, LockOptions, Phase, Scene};
 use std::time::Duration;
 
 /// Shrinking stops once its runs have sent this many requests.
@@ -14,11 +14,14 @@ pub fn shrink(scene: Scene, guarantee: Guarantee) -> Scene {
     loop {
         let before = shrinker.scene.clone();
         shrinker.remove_chunks(|scene| &mut scene.faults);
+        shrinker.remove_chunks(|scene| &mut scene.aimed_faults);
         shrinker.remove_chunks(|scene| &mut scene.interventions);
         shrinker.remove_chunks(|scene| &mut scene.jobs);
         shrinker.try_change(|scene| scene.handshake_rtts = 0);
-        shrinker
-            .try_change(|scene| scene.round_trip = scene.round_trip.min(Duration::from_millis(1)));
+        shrinker.try_change(|scene| {
+            scene.round_trip = scene.round_trip.min(Duration::from_millis(1));
+            scene.commit_latency = Duration::ZERO;
+        });
         shrinker.try_change(|scene| {
             scene.jobs.iter_mut().for_each(|job| {
                 job.options =
@@ -45,7 +48,12 @@ impl Shrinker {
     fn try_change(&mut self, change: impl FnOnce(&mut Scene)) -> bool {
         let mut smaller = self.scene.clone();
         change(&mut smaller);
-        if smaller == self.scene || self.requests > MAX_REQUESTS {
+
+        // The calm phase relies on the jobs that wait for leftover leases.
+        let count = |scene: &Scene, phase| scene.jobs.iter().filter(|it| it.phase == phase).count();
+        let lacks_recovery = count(&smaller, Phase::Calm) > 0
+            && count(&smaller, Phase::Recovery) < count(&self.scene, Phase::Recovery);
+        if lacks_recovery || smaller == self.scene || self.requests > MAX_REQUESTS {
             return false;
         }
         let history = crate::run(&smaller);

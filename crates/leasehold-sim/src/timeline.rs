@@ -17,10 +17,16 @@ pub struct Timeline<'a>(pub &'a Scene, pub &'a History);
 impl fmt::Display for Timeline<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Timeline(scene, history) = self;
-        let operators = scene.interventions.iter().map(|it| it.host);
+        let operators = history.interventions.iter().map(|it| it.intervention.host);
         let hosts: BTreeSet<_> = scene.jobs.iter().map(|job| job.host).chain(operators).collect();
         let hosts = Vec::from_iter(hosts);
         write_header(f, scene, &hosts)?;
+        history.faults.iter().try_for_each(|fault| writeln!(f, "{fault:.3?}"))?;
+        history
+            .fast_since
+            .iter()
+            .try_for_each(|at| writeln!(f, "the network is fast from {at:?}"))?;
+
         let has_lanes = hosts.len() <= MAX_LANES;
         if has_lanes {
             let header: String = hosts
@@ -56,5 +62,5 @@ fn write_header(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> f
     for (index, job) in jobs.filter(|(_, job)| job.options != LockOptions::default()) {
         writeln!(f, "#{index}: {:?}", job.options)?;
     }
-    scene.faults.iter().try_for_each(|fault| writeln!(f, "{fault:.3?}"))
+    scene.aimed_faults.iter().try_for_each(|fault| writeln!(f, "{fault:.3?}"))
 }

@@ -1,15 +1,15 @@
 //! Extends a basic scene: Redis and its faults, operators, bursts of tasks and rarer options.
 
+use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
 use crate::redis;
 use crate::scene::{
-    Fault, FaultKind, Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scene,
-    StoreKind,
+    Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scene, StoreKind,
 };
 use std::time::Duration;
 
-/// Uses a separate random sequence, so that the basic scene of each seed stays the same.
-pub(crate) fn vary(mut scene: Scene) -> Scene {
+/// Extends a basic scene. Uses a separate random sequence, so that the basic scene stays the same.
+pub fn vary(mut scene: Scene) -> Scene {
     use StoreKind::{Cluster, Redis, RedisFallback, Redlock, Sentinel};
     let random = &mut Random(!scene.seed);
     if random.percent(56) {
@@ -36,7 +36,7 @@ pub(crate) fn vary(mut scene: Scene) -> Scene {
     if random.percent(20) {
         let job = random.pick(&scene.jobs);
         let host = random.percent(50).then_some(job.host);
-        scene.faults.push(Fault { host, ..targeted_fault(random, &scene, FaultKind::Partition) });
+        scene.faults.push(Fault { host, ..fault_during_job(random, &scene, FaultKind::Partition) });
     }
     for _ in 0..random.pick(&[0, 0, 0, 0, 1, 1, 2]) {
         add_intervention(random, &mut scene);
@@ -63,7 +63,7 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
     let kinds = server_faults(random, store);
     for _ in 0..random.pick(&[0, 1, 1, 1, 2, 3]) {
         let kind = random.pick(kinds);
-        let fault = targeted_fault(random, scene, kind);
+        let fault = fault_during_job(random, scene, kind);
         let is_failover = matches!(kind, FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes);
         if is_failover && random.percent(50) {
             let from = fault.from.saturating_sub(random.up_to(Duration::from_secs(3)));
@@ -100,7 +100,7 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
 
 /// Returns a fault that starts while a job connects, works or finishes. Its length is often just
 /// under what a holder survives.
-fn targeted_fault(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
+fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
     // The first job does not wait, so the time of its hand-off is known.
     let first = scene.jobs.iter().min_by_key(|job| job.start).copied();
     let job = first.filter(|_| random.percent(50)).unwrap_or_else(|| random.pick(&scene.jobs));

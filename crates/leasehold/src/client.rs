@@ -314,6 +314,12 @@ impl Client {
         self.session.driver().engine().lock_warning(&ResourceName::new(name.as_ref()).ok()?)
     }
 
+    /// Returns a warning if this client may lose a `min_hold` or `lock_delay` of this length.
+    #[doc(hidden)]
+    pub fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
+        self.session.cooldown_warning(cooldown)
+    }
+
     /// Force-releases all holds of `name`, and returns how many there were.
     ///
     /// Each holder is notified of the loss, and the next grant waits until it releases or its lease

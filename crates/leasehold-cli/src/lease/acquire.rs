@@ -121,6 +121,14 @@ impl<'a> LockClient<'a> {
         if let Some(warning) = client.lock_warning(name).filter(|_| !request.quiet) {
             print_message(format_args!("warning: {warning}"));
         }
+
+        let cooldown = request.lock.min_hold.unwrap_or_default().max(request.lock.lock_delay);
+        if let Some(warning) =
+            client.cooldown_warning(cooldown).filter(|_| is_first && !request.quiet)
+        {
+            print_message(format_args!("warning: {warning}"));
+        }
+
         if request.skips_cooldown {
             client.reopen(name).await?;
         }

@@ -1,8 +1,10 @@
 //! A job with a minimum hold time finishes while its store is down.
 
+use crate::support::agent::Agent;
 use crate::support::server::Server;
 use crate::support::{Process, TestDir, wait_for, wait_for_file};
 use leasehold::Client;
+use serde_json::json;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::thread::sleep;
@@ -167,4 +169,37 @@ fn shutdown_stores_cooldown_of_dropped_guard() {
 
     shutdown.unwrap().join().unwrap();
     assert!(env.is_in_cooldown());
+}
+
+#[test]
+fn run_warns_about_cooldown_only_with_fallback() {
+    let TestEnv { server, dir } = TestEnv::new();
+
+    for (options, warns) in [
+        ("a --fallback local-unsafe --min-hold 1m", true),
+        ("b --fallback local-unsafe --lock-delay 1m", true),
+        ("c --fallback local-unsafe --min-hold 0s", false),
+        ("d --min-hold 1m --lock-delay 1m", false),
+    ] {
+        let line = format!("run {options} --url {} -- true", server.url());
+        let output = dir.output(&Vec::from_iter(line.split(' ')));
+
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        assert_eq!(stderr.matches("can run twice").count(), usize::from(warns), "{options}");
+    }
+}
+
+#[test]
+fn agent_warns_once_about_cooldown_with_fallback() {
+    let TestEnv { server, dir } = TestEnv::new();
+    let agent = Agent::start(&dir, &server.url());
+    let mut client = agent.connect(json!({"fallback": "local-unsafe"}));
+
+    let warns = [("a", 0), ("b", 1000), ("c", 1000)].map(|(name, min_hold_ms)| {
+        let grant = client.acquire(json!({"name": name, "min_hold_ms": min_hold_ms}));
+        grant["warnings"].to_string().contains("can run twice")
+    });
+
+    assert_eq!(warns, [false, true, false]);
 }

@@ -1,9 +1,10 @@
-//! Decides which holds a data loss in Redis can affect, and for how long.
+//! Decides which holds a data loss in the store can affect, and for how long.
 
 use super::{Breach, Checker, SECOND};
+use crate::fault::FaultKind;
 use crate::history::{DataLoss, HoldRecord};
 use crate::redis;
-use crate::scene::{FaultKind, LockKind, StoreKind, lock_name};
+use crate::scene::{LockKind, StoreKind, lock_name};
 use std::time::Duration;
 
 impl Checker<'_> {
@@ -23,32 +24,47 @@ impl Checker<'_> {
             self.losses_of(old, old.granted).any(|it| it.cause.kind == FaultKind::SplitBrain);
         // A token from before the loss may reach its holder after one that was issued later.
         let is_overtaken = old.token != new.token && self.may_be_erased(new, old.granted);
-        has_two_primaries || is_overtaken
+        // After its object is deleted, a lock's tokens restart from `Date`, which has whole seconds.
+        let hosts = &self.scene.hosts;
+        let own = hosts[self.attempt(new).job.host].gateway_offset_s;
+        let lag = hosts.iter().map(|it| it.gateway_offset_s - own).max().unwrap_or_default();
+        let is_clock_behind = self.scene.store.is_bucket()
+            && self.may_be_erased(old, new.granted)
+            && new.requested < old.granted + Duration::from_secs(lag.unsigned_abs() + 2);
+
+        has_two_primaries || is_overtaken || is_clock_behind
     }
 
-    /// Only a flush of a standalone server is certain to remove a hold.
-    pub(super) fn check_flush_is_noticed(&self, hold: &HoldRecord) -> Breach {
-        // With a fallback, the hold may be in the database.
-        let is_single_server = self.scene.store == StoreKind::Redis;
-        let flush = self.history.data_losses.iter().find(|it| hold.granted < it.period.start)?;
-        let at = self.detached_renewal_after(hold, flush.period.end).or_else(|| {
-            Some(self.detection_time(hold, flush)).filter(|at| *at < self.held_until(hold))
+    pub(super) fn check_data_loss_is_noticed(&self, hold: &HoldRecord) -> Breach {
+        // A failover may keep the hold, and with a fallback it may be in the database.
+        let is_certain = |loss: &DataLoss| {
+            self.scene.store == StoreKind::Redis || loss.cause.kind == FaultKind::DeleteRecord
+        };
+        let loss = self.history.data_losses.iter().find(|loss| {
+            hold.granted < loss.period.start && is_certain(loss) && self.includes(loss, hold.lock)
         })?;
-        is_single_server.then(|| (at, "still holds after a flush".to_owned()))
+
+        let at = self.detached_renewal_after(hold, loss.period.end).or_else(|| {
+            Some(self.detection_time(hold, loss)).filter(|at| *at < self.held_until(hold))
+        })?;
+        Some((at, "still holds after the store has lost its lock".to_owned()))
     }
 
     /// The data losses up to `at` that did not end before the store granted the hold's claim.
     fn losses_of(&self, hold: &HoldRecord, at: Duration) -> impl Iterator<Item = &DataLoss> {
         self.history.data_losses.iter().filter(move |loss| {
             loss.period.start <= at
-                && self.is_on_server(hold.lock, loss.cause.server)
+                && self.includes(loss, hold.lock)
                 && self.earliest_grant(hold, loss) <= loss.period.end
         })
     }
 
     /// Uses the initial slot map, since no scene that migrates a slot loses data.
-    fn is_on_server(&self, lock: usize, server: usize) -> bool {
-        self.scene.store != StoreKind::Cluster || redis::initial_shard(&lock_name(lock)) == server
+    fn includes(&self, loss: &DataLoss, lock: usize) -> bool {
+        match self.scene.store {
+            StoreKind::Cluster => redis::initial_shard(&lock_name(lock)) == loss.cause.server,
+            _ => loss.cause.kind != FaultKind::DeleteRecord || lock == 0,
+        }
     }
 
     /// The earliest time at which the store can have confirmed the grant of a hold's claim.
@@ -69,7 +85,7 @@ impl Checker<'_> {
         let expiry = loss.period.end + job.options.ttl.mul_f64(1.005);
         let reconnect_delay = match loss.cause.kind {
             FaultKind::SplitBrain => return expiry,
-            FaultKind::Flush => Duration::ZERO,
+            FaultKind::Flush | FaultKind::DeleteRecord => Duration::ZERO,
             _ => SECOND + self.reconnect_time(),
         };
         let renewal = self.next_renewal(hold, loss.period.end + reconnect_delay);

@@ -1,8 +1,9 @@
 //! Decides when the store counts as healthy, and what each fault excuses.
 
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
-use crate::history::Attempt;
-use crate::scene::{Fault, FaultKind, Job, JobEnd, OperatorAction, Scene, StoreKind};
+use crate::fault::{Fault, FaultKind};
+use crate::network::MAX_DELAY;
+use crate::scene::{Job, OperatorAction, Scene, StoreKind};
 use crate::stores::MAX_TTL;
 use std::time::Duration;
 
@@ -10,16 +11,27 @@ use std::time::Duration;
 const MAX_MESSAGE_DELAY: Duration = Duration::from_secs(25);
 
 /// How often a client of a healthy Cluster refreshes its slot map.
-const SLOT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const SLOT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a client waits for the reply to a request that was lost.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long idle clients take to move back from a fallback: the first store must respond for a
+/// minute, and the last access lease for the database lasts another.
+pub(super) const FAILBACK_DELAY: Duration = Duration::from_secs(140);
 
 /// How long a restarted Redlock server does not vote: `1.01 × max_ttl + 1 s`.
-const QUARANTINE_DELAY: Duration = Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
+pub(super) const QUARANTINE_DELAY: Duration =
+    Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
 
 /// A store is healthy only if this many round trips fit into a heartbeat interval.
+const MIN_ROUND_TRIPS_PER_HEARTBEAT: u32 = 3;
+
+/// With this many, a request also has the time to win its write conflicts.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Impact {
+pub(super) enum Impact {
     None,
     /// A minority of Redlock's servers fails. Locks are kept, and waiters may be delayed.
     MinorityDown,
@@ -29,12 +41,25 @@ enum Impact {
     Disruption,
     /// Any failure, until the quarantine of the Redlock servers is over.
     Quarantine,
-    /// Any failure, for the rest of the scene.
-    Permanent,
+    /// Any failure, of every client: one host's fault may move all locks to the other store.
+    StoreSwitch,
 }
 
-/// False if the store is too slow for a TTL of the scene, so that only safety is guaranteed.
+/// False if the requests of some job time out although the store has no fault.
 pub(crate) fn is_fast_enough(scene: &Scene) -> bool {
+    !scene.jobs.iter().any(|job| is_too_slow_for(scene, job))
+}
+
+pub(super) fn is_too_slow_for(scene: &Scene, job: &Job) -> bool {
+    // A fallback's probe of its first store times out after a second.
+    let probe_timeout = if scene.store.has_fallback() { SECOND } else { MAX_TIME };
+    let timeout = scene.store.heartbeat(job.options.ttl).min(probe_timeout);
+
+    scene.round_trip * MIN_ROUND_TRIPS_PER_HEARTBEAT > timeout
+}
+
+/// False if the writes of other clients can make a request time out.
+pub(crate) fn has_time_for_conflicts(scene: &Scene) -> bool {
     heartbeats(scene).all(|heartbeat| scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT <= heartbeat)
 }
 
@@ -52,6 +77,11 @@ impl Checker<'_> {
         self.scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT + SECOND / 10
     }
 
+    /// The time from the loss of a message to the reply to the next attempt.
+    pub(super) fn retry_time(&self) -> Duration {
+        REQUEST_TIMEOUT + SECOND + self.max_heartbeat.mul_f64(1.1) + self.reconnect_time()
+    }
+
     /// The time from the end of an outage to the first reply. Sentinels are queried first.
     pub(super) fn reconnect_time(&self) -> Duration {
         self.slack() * if self.scene.store.has_replicas() { 2 } else { 1 }
@@ -67,12 +97,23 @@ impl Checker<'_> {
         self.faults_during(host, period).next().is_none()
     }
 
-    /// The extent of all faults that affect a host in this period, if all of them are outages.
+    /// The extent of all faults that affect a host in this period, if they only keep it from the
+    /// store for a while.
     pub(super) fn outage_period(&self, host: usize, period: &Period) -> Option<Period> {
-        let faults: Vec<&Fault> = self.faults_during(host, period).collect();
-        let extent =
-            faults.iter().map(|it| it.from).min()?..faults.iter().map(|it| it.until).max()?;
-        faults.iter().all(|fault| self.impact(fault) == Impact::Outage).then_some(extent)
+        use FaultKind::{DeadConnections, Duplicate, LoseReplies, Pause, Unavailable};
+
+        let outages =
+            self.faults_during(host, period).map(|fault| match (self.impact(fault), fault.kind) {
+                (Impact::Outage, _) => Some(fault.from..fault.until),
+                (
+                    Impact::Disruption,
+                    DeadConnections | Duplicate | LoseReplies | Pause | Unavailable,
+                ) => Some(fault.from..self.end_of_messages(fault)),
+                _ => None,
+            });
+
+        let outages: Vec<Period> = outages.collect::<Option<_>>()?;
+        Some(outages.iter().map(|it| it.start).min()?..outages.iter().map(|it| it.end).max()?)
     }
 
     /// The faults that may keep a host's requests or their replies from arriving in this period.
@@ -81,11 +122,11 @@ impl Checker<'_> {
         host: usize,
         period: Period,
     ) -> impl Iterator<Item = &Fault> {
-        self.scene.faults.iter().filter(move |fault| {
+        self.history.faults.iter().filter(move |fault| {
             fault.affects(host)
-                && fault.kind != FaultKind::Flush
+                && !matches!(fault.kind, FaultKind::Flush | FaultKind::DeleteRecord)
                 && self.impact(fault) != Impact::None
-                && overlap(&(fault.from..fault.until + MAX_MESSAGE_DELAY), &period)
+                && overlap(&(fault.from..self.end_of_messages(fault)), &period)
         })
     }
 
@@ -101,59 +142,39 @@ impl Checker<'_> {
         })
     }
 
-    /// For each fault, the period from its start until the attempt can be served again.
-    pub(super) fn recovery_periods(&self, attempt: &Attempt) -> impl Iterator<Item = Period> {
-        let max_lease = self.scene.jobs.iter().map(max_blocking_time).max().unwrap_or_default();
-        let heartbeat = self.max_heartbeat.mul_f64(1.1);
-        let faults = self.scene.faults.iter().filter(|fault| fault.kind != FaultKind::Crash);
-        faults.filter_map(move |fault| {
-            // An idle Cluster client notices only at its next request or slot refresh.
-            let is_silent =
-                self.scene.store == StoreKind::Cluster && fault.kind == FaultKind::PrimaryVanishes;
-            let stale_period = fault.until..fault.until + SLOT_REFRESH_INTERVAL;
-            let started = attempt.started.filter(|at| is_silent && stale_period.contains(at));
-            let end = started.unwrap_or(fault.until);
-            let period = fault.from..end + SECOND + heartbeat + self.reconnect_time();
-            let may_leave_claim = |other: &Attempt| {
-                let end =
-                    other.finished.or(self.crash_time(other)).unwrap_or(MAX_TIME) + self.slack();
-                // A client that keeps running retries its releases.
-                let host = other.job.host;
-                let lives_on =
-                    !self.scene.hosts[host].is_one_shot && self.history.crashes[host].is_none();
-                let retries = lives_on && !matches!(other.job.end, JobEnd::Detach(_));
-                !retries && other.started.is_some_and(|start| overlap(&(start..end), &period))
-            };
-            let is_benign =
-                !self.contenders(attempt).any(may_leave_claim) && !self.loses_data(fault);
-            match self.impact(fault) {
-                Impact::None => None,
-                Impact::Outage if is_benign && self.scene.store.has_clock() => Some(period),
-                _ => {
-                    let expiry = fault.until + MAX_MESSAGE_DELAY + self.recovery_time(max_lease);
-                    Some(fault.from..expiry.max(self.end_of_impact(fault)))
-                }
-            }
-        })
+    /// The faults that may have any effect on clients.
+    pub(super) fn faults(&self) -> impl Iterator<Item = &Fault> {
+        self.history.faults.iter().filter(|fault| self.impact(fault) != Impact::None)
+    }
+
+    /// When a fault's last delayed message has arrived, and its clients have reconnected.
+    pub(super) fn end_of_messages(&self, fault: &Fault) -> Duration {
+        let delay = match fault.kind {
+            FaultKind::DelayReplies | FaultKind::DelayRequests => MAX_DELAY,
+            FaultKind::PrimaryVanishes => SLOT_REFRESH_INTERVAL,
+            // A client has up to three connections to a database, and tries them in turn.
+            FaultKind::DeadConnections => REQUEST_TIMEOUT * 2,
+            _ => Duration::ZERO,
+        };
+        fault.until + (delay + self.retry_time()).min(MAX_MESSAGE_DELAY)
     }
 
     fn faults_during(&self, host: usize, period: &Period) -> impl Iterator<Item = &Fault> {
         // With a fallback, one host's fault may move everyone's locks to the other store.
         let affects_all = self.scene.store.has_fallback();
-        self.scene.faults.iter().filter(move |fault| {
+        self.history.faults.iter().filter(move |fault| {
             (affects_all || fault.affects(host))
                 && self.impact(fault) != Impact::None
                 && overlap(&(fault.from..self.end_of_impact(fault)), period)
         })
     }
 
-    fn end_of_impact(&self, fault: &Fault) -> Duration {
+    pub(super) fn end_of_impact(&self, fault: &Fault) -> Duration {
         match self.impact(fault) {
-            Impact::Permanent => MAX_TIME,
             Impact::MinorityDown | Impact::Quarantine if fault.kind != FaultKind::Unreachable => {
                 *self.end_of_quarantine.get_or_init(|| self.find_end_of_quarantine())
             }
-            _ => fault.until + MAX_MESSAGE_DELAY,
+            _ => self.end_of_messages(fault),
         }
     }
 
@@ -161,7 +182,7 @@ impl Checker<'_> {
     /// acquire does so within one heartbeat interval.
     fn find_end_of_quarantine(&self) -> Duration {
         use FaultKind::{DelayReplies, DelayRequests, LoseReplies};
-        let faults = self.scene.faults.iter().filter(|it| self.impact(it) != Impact::None);
+        let faults = self.history.faults.iter().filter(|it| self.impact(it) != Impact::None);
         let end_times = faults.map(|fault| match fault.kind {
             DelayRequests | DelayReplies | LoseReplies => fault.until + MAX_MESSAGE_DELAY,
             _ => fault.until,
@@ -178,18 +199,17 @@ impl Checker<'_> {
         contacts.min().map_or(MAX_TIME, |at| at + QUARANTINE_DELAY + heartbeat + self.slack())
     }
 
-    fn impact(&self, fault: &Fault) -> Impact {
+    pub(super) fn impact(&self, fault: &Fault) -> Impact {
         use FaultKind::{Flush, MigrateSlot, Partition, PrimaryKilled, PrimaryVanishes};
         use FaultKind::{ReplicationLag, Restart, RestartEmpty, SplitBrain, Unreachable};
         let is_durable = self.scene.jobs.iter().any(|job| job.options.is_durable);
         let hits_server =
             |it: &Fault| matches!(it.kind, Flush | Restart | RestartEmpty | Unreachable);
         let hits_only_one =
-            self.scene.faults.iter().all(|it| !hits_server(it) || it.server == fault.server);
+            self.history.faults.iter().all(|it| !hits_server(it) || it.server == fault.server);
         match (fault.kind, self.scene.store) {
-            (FaultKind::ForgetScripts, _) => Impact::None,
-            // Locks move back to the first store some minutes later.
-            (_, store) if store.has_fallback() => Impact::Permanent,
+            (FaultKind::ForgetScripts | FaultKind::StaleSentinel, _) => Impact::None,
+            (_, store) if store.has_fallback() => Impact::StoreSwitch,
             (_, StoreKind::Redlock) if hits_server(fault) && hits_only_one => Impact::MinorityDown,
             (Flush | Restart | RestartEmpty, StoreKind::Redlock) => Impact::Quarantine,
             (ReplicationLag, _) if !is_durable => Impact::None,
@@ -200,7 +220,7 @@ impl Checker<'_> {
         }
     }
 
-    fn loses_data(&self, fault: &Fault) -> bool {
+    pub(super) fn loses_data(&self, fault: &Fault) -> bool {
         let period = fault.from..fault.until;
         self.history.data_losses.iter().any(|loss| overlap(&loss.period, &period))
     }

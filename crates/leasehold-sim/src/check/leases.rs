@@ -32,7 +32,7 @@ impl Checker<'_> {
             outage.end.max(released) + SECOND * 4 + self.reconnect_time() < hold.deadline
         };
         let period = released..released + self.slack();
-        let has_time = period.end < hold.deadline && super::is_fast_enough(self.scene);
+        let has_time = period.end < hold.deadline && super::has_time_for_conflicts(self.scene);
         has_time && self.crash_time(attempt).is_none() && self.is_undisturbed(host, &period)
             || has_time
                 && is_retried

@@ -32,7 +32,8 @@ impl Checker<'_> {
         let claims: Vec<_> = self.contenders(attempt).filter(is_active).chain([attempt]).collect();
         let all_fit = claims.len() as u32 <= limit
             && claims.iter().all(|it| it.job.kind == LockKind::Permits(1));
-        let is_disturbed = self.recovery_periods(attempt).any(|fault| overlap(&fault, &period));
+        let is_disturbed =
+            self.recovery_periods(attempt).iter().any(|fault| overlap(fault, &period));
         (all_fit && !is_disturbed && wait.start < resize.start && at < wait.end)
             .then(|| (at, format!("still waits, though the limit was raised to {limit}")))
     }

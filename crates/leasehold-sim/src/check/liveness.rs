@@ -41,8 +41,11 @@ impl Checker<'_> {
         // Detaching renews once more, which may be too late if the policy lets the lease expire.
         let is_late_detach =
             attempt.released.is_some_and(|it| it <= at) && self.may_have_expired(attempt, at);
-        (!is_flooded && !is_late_detach && !self.may_be_revoked(&attempt.job, &period))
-            .then_some((at, reason))
+        (super::has_time_for_conflicts(self.scene)
+            && !is_flooded
+            && !is_late_detach
+            && !self.may_be_revoked(&attempt.job, &period))
+        .then_some((at, reason))
     }
 
     /// True if a fixed lease, or one with a `max_hold`, may have expired by `at`.
@@ -57,7 +60,7 @@ impl Checker<'_> {
         let Some((at, AcquireOutcome::Failed(error))) = &attempt.outcome else { return None };
         // A timeout may expire before the store can reply. A non-blocking acquire times out after
         // one heartbeat interval, in which it may lose many races.
-        let retry_time = self.scene.round_trip * 8 * self.scene.jobs.len() as u32;
+        let retry_time = self.scene.round_trip * 8 * self.job_count() as u32;
         let min_timeout = self.min_heartbeat.max(retry_time);
         let is_too_short = attempt.job.timeout.is_some_and(|it| {
             if it.is_zero() { self.min_heartbeat < retry_time } else { it < min_timeout }
@@ -148,7 +151,7 @@ impl Checker<'_> {
         };
         let active: Vec<_> = self.history.attempts.iter().filter(is_active).collect();
         let is_alone_on_host = active.iter().filter(|it| it.job.host == host).count() == 1;
-        let is_disturbed = self.recovery_periods(attempt).any(|fault| overlap(&fault, &wait));
+        let is_disturbed = self.disturbed_periods(attempt).any(|fault| overlap(&fault, &wait));
         let hand_offs =
             active.iter().filter(|it| it.finished.is_none_or(|at| at <= wait.end)).count();
         // A force-release can add a change of holder.
@@ -181,10 +184,6 @@ impl Checker<'_> {
             }
             (None, None) => return MAX_TIME,
         };
-        let for_newcomer = last_active + self.recovery_time(remaining);
-        let for_waiter = wait_start.map_or(MAX_TIME, |since| {
-            since.max(last_active + self.observation_delay()) + remaining.mul_f64(1.01)
-        });
         // A waiter learns of a holder newer than its last request only at its next heartbeat.
         let joined = attempt.granted().or(self.crash_time(attempt));
         let is_unseen = |joined: &Duration| {
@@ -192,7 +191,21 @@ impl Checker<'_> {
         };
         let heartbeat = self.max_heartbeat.mul_f64(1.1);
         let seen_at = joined.filter(is_unseen).map_or(Duration::ZERO, |joined| joined + heartbeat);
-        for_newcomer.min(for_waiter).max(seen_at) + self.slack()
+        self.expiry_seen_by(wait_start, last_active, remaining).max(seen_at) + self.slack()
+    }
+
+    /// When a lease has expired for a waiter, or for a new client if `wait_start` is `None`.
+    pub(super) fn expiry_seen_by(
+        &self,
+        wait_start: Option<Duration>,
+        renewed: Duration,
+        lease: Duration,
+    ) -> Duration {
+        let for_newcomer = renewed + self.recovery_time(lease);
+        let for_waiter = wait_start.map_or(MAX_TIME, |since| {
+            since.max(renewed + self.observation_delay()) + lease.mul_f64(1.01)
+        });
+        for_newcomer.min(for_waiter)
     }
 
     /// If the store has no clock, a waiter times a lease from its first poll after the renewal.
@@ -201,7 +214,7 @@ impl Checker<'_> {
     }
 
     /// How long a lease of this length blocks non-blocking acquires after its last renewal.
-    pub(super) fn recovery_time(&self, lease: Duration) -> Duration {
+    fn recovery_time(&self, lease: Duration) -> Duration {
         match self.scene.store {
             _ if lease.is_zero() => lease,
             store if store.has_clock() => lease.mul_f64(1.01),
@@ -213,7 +226,7 @@ impl Checker<'_> {
 
     /// Waiters outside a full queue poll once per heartbeat, and queued ones at least every 2 s.
     pub(super) fn max_hand_off_time(&self) -> Duration {
-        let is_full = self.queue_may_overflow(self.scene.jobs.len());
+        let is_full = self.queue_may_overflow(self.job_count());
         let backoff = if is_full { self.max_heartbeat * 4 } else { Duration::ZERO };
         let poll_delay = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
         backoff + poll_delay + self.slack()

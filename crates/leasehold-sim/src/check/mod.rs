@@ -1,18 +1,24 @@
 //! Checks a run against the guarantees in `docs/reference/guarantees.md`.
 
 mod data_loss;
+mod excuses;
 mod health;
 mod leases;
 mod limits;
 mod liveness;
 mod order;
+mod phases;
+mod recovery;
 pub(crate) mod safety;
 
-pub(crate) use health::is_fast_enough;
+pub(crate) use health::{has_time_for_conflicts, is_fast_enough};
+pub(crate) use phases::{end_of_faults, settling_time};
 
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Attempt, History, HoldRecord};
-use crate::scene::Scene;
+use crate::scene::{Phase, Scene};
+use crate::waiting::WaitingTime;
+use phases::PhaseView;
 use std::cell::OnceCell;
 use std::ops::Range;
 use std::time::Duration;
@@ -38,40 +44,23 @@ struct Checker<'a> {
 }
 
 /// Checks a finished run. The checks in [`safety`] have already reported their violations.
-pub(crate) fn find_violations(scene: &Scene, history: &History) -> Vec<Violation> {
-    let checker = Checker::new(scene, history);
-    let mut violations = Vec::new();
-    let mut report = |job: usize, guarantee, breach: Breach| {
-        let violation = |(at, text)| Violation { guarantee, at, details: format!("#{job} {text}") };
-        violations.extend(breach.map(violation));
-    };
-    let checks_liveness = is_fast_enough(scene);
-    for hold in &history.holds {
-        report(hold.job, Guarantee::MinHold, checker.check_min_hold(hold));
-        report(hold.job, Guarantee::LockDelay, checker.check_lock_delay(hold));
-        report(hold.job, Guarantee::MaxHold, checker.check_max_hold(hold));
-        report(hold.job, Guarantee::LoweredLimit, checker.check_lowered_limit(hold));
-        report(hold.job, Guarantee::ExpiryIsFinal, checker.check_expiry_is_final(hold));
-        if checks_liveness {
-            report(hold.job, Guarantee::MaxHold, checker.check_early_expiry(hold));
-            report(hold.job, Guarantee::Revocation, checker.check_revocation(hold));
-            report(hold.job, Guarantee::DataLossIsNoticed, checker.check_flush_is_noticed(hold));
-            report(hold.job, Guarantee::HolderKeepsLock, checker.check_detached_hold(hold));
-            report(hold.job, Guarantee::ArrivalOrder, checker.check_arrival_order(hold));
-            report(hold.job, Guarantee::BoundedOvertaking, checker.check_overtaking(hold));
-        }
+pub(crate) fn check_run(scene: &Scene, history: &mut History) {
+    let mut violations = Checker::new(scene, history).lease_violations();
+    let mut waiting = WaitingTime::default();
+
+    let before_calm = PhaseView::before_calm(scene, history);
+    for view in before_calm.into_iter().chain([PhaseView::calm(scene, history)]) {
+        let checker = Checker::new(&view.scene, &view.history);
+        violations.extend(checker.liveness_violations(view.first_job));
+        waiting += checker.waiting_time();
     }
-    for (job, attempt) in history.attempts.iter().enumerate().filter(|_| checks_liveness) {
-        report(job, Guarantee::HolderKeepsLock, checker.check_keeps_lock(attempt));
-        report(job, Guarantee::HolderSurvivesOutage, checker.check_survives_outage(attempt));
-        report(job, Guarantee::LockIsFreeInTime, checker.check_busy_outcome(attempt));
-        report(job, Guarantee::LockIsFreeInTime, checker.check_hand_off_time(attempt));
-        report(job, Guarantee::RaisedLimit, checker.check_raised_limit(attempt));
-        report(job, Guarantee::AcquireSucceeds, checker.check_acquire_succeeds(attempt));
-        report(job, Guarantee::WaiterIsServed, checker.check_finishes(attempt));
-        report(job, Guarantee::Cost, checker.check_request_count(attempt));
-    }
-    violations
+
+    history.violations.extend(violations);
+    history.waiting = waiting;
+}
+
+fn violation(job: usize, guarantee: Guarantee, breach: Breach) -> Option<Violation> {
+    breach.map(|(at, text)| Violation { guarantee, at, details: format!("#{job} {text}") })
 }
 
 impl Checker<'_> {
@@ -88,6 +77,52 @@ impl Checker<'_> {
             max_gateway_lag,
             end_of_quarantine: OnceCell::new(),
         }
+    }
+
+    fn lease_violations(&self) -> Vec<Violation> {
+        let mut violations = Vec::new();
+
+        for hold in &self.history.holds {
+            let mut report = |kind, breach| violations.extend(violation(hold.job, kind, breach));
+            report(Guarantee::MinHold, self.check_min_hold(hold));
+            report(Guarantee::LockDelay, self.check_lock_delay(hold));
+            report(Guarantee::MaxHold, self.check_max_hold(hold));
+            report(Guarantee::LoweredLimit, self.check_lowered_limit(hold));
+            report(Guarantee::ExpiryIsFinal, self.check_expiry_is_final(hold));
+        }
+        violations
+    }
+
+    fn liveness_violations(&self, first_job: usize) -> Vec<Violation> {
+        let mut violations = Vec::new();
+        let mut report =
+            |job, kind, breach| violations.extend(violation(first_job + job, kind, breach));
+
+        for hold in &self.history.holds {
+            report(hold.job, Guarantee::MaxHold, self.check_early_expiry(hold));
+            report(hold.job, Guarantee::Revocation, self.check_revocation(hold));
+            report(hold.job, Guarantee::DataLossIsNoticed, self.check_data_loss_is_noticed(hold));
+            report(hold.job, Guarantee::HolderKeepsLock, self.check_detached_hold(hold));
+            report(hold.job, Guarantee::ArrivalOrder, self.check_arrival_order(hold));
+            report(hold.job, Guarantee::BoundedOvertaking, self.check_overtaking(hold));
+        }
+
+        for (job, attempt) in self.history.attempts.iter().enumerate() {
+            report(job, Guarantee::HolderKeepsLock, self.check_keeps_lock(attempt));
+            report(job, Guarantee::HolderSurvivesOutage, self.check_survives_outage(attempt));
+            report(job, Guarantee::LockIsFreeInTime, self.check_busy_outcome(attempt));
+            report(job, Guarantee::LockIsFreeInTime, self.check_hand_off_time(attempt));
+            report(job, Guarantee::RaisedLimit, self.check_raised_limit(attempt));
+            report(job, Guarantee::AcquireSucceeds, self.check_acquire_succeeds(attempt));
+            report(job, Guarantee::WaiterIsServed, self.check_finishes(attempt));
+            report(job, Guarantee::Cost, self.check_request_count(attempt));
+        }
+        violations
+    }
+
+    /// The number of jobs that can compete with each other.
+    fn job_count(&self) -> usize {
+        self.scene.jobs.iter().filter(|job| job.phase != Phase::Recovery).count()
     }
 
     fn attempt(&self, hold: &HoldRecord) -> &Attempt {

@@ -2,7 +2,7 @@
 
 use super::{Breach, Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::history::{Attempt, HoldRecord};
-use crate::scene::{LockKind, StoreKind};
+use crate::scene::{LockKind, lock_name};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -96,14 +96,10 @@ impl Checker<'_> {
 
     /// etcd deletes the record of an expired hold or cooldown, and the queue with it.
     fn may_lose_queue(&self, waiter: &Attempt, at: Duration) -> bool {
-        let expires = |other: &Attempt| {
-            let is_abandoned = self.crash_time(other).is_some()
-                || other.loss.is_some()
-                || other.detached_renewal.is_some();
-            other.started.is_some_and(|start| start < at)
-                && (is_abandoned || !other.job.options.min_hold.is_zero())
-        };
-        self.scene.store == StoreKind::Etcd && self.contenders(waiter).any(expires)
+        let wait = waiter.started.unwrap_or(MAX_TIME)..=at;
+        let name = lock_name(waiter.job.lock);
+
+        self.history.expired_records.iter().any(|(at, lock)| *lock == name && wait.contains(at))
     }
 
     fn has_two_queues(&self, attempt: &Attempt) -> bool {

@@ -5,7 +5,7 @@ use crate::executor::{self, now};
 use crate::history::{self, HoldRecord};
 use crate::scene::{LOCK_NAMES, LockKind, Scene, StoreKind, lock_index};
 use crate::{network, redis};
-use leasehold::{Guard, Instant};
+use leasehold::{ClaimId, Guard, Instant};
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -52,10 +52,7 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     let record =
         HoldRecord { job, lock, claim, token, requested, granted, deadline, detached: None };
     history::with(|history| history.holds.push(record));
-    if scene.jobs[job].options.is_durable && !redis::is_replicated(guard.resource().as_str(), claim)
-    {
-        report(Guarantee::Durability, format!("#{job} holds a lock that no replica has"));
-    }
+    check_lease(job, scene, guard);
     check_token(scene, PastGrant { record, is_exclusive: kind.is_exclusive() });
     HOLDS.with_borrow_mut(|holds| {
         let guard = Some(guard.clone());
@@ -85,26 +82,46 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
 
 /// Compares a guard's deadline with the lease in the store, if the store has a clock.
 pub(crate) fn check_lease(job: usize, scene: &Scene, guard: &Guard) {
-    let (name, claim) = (guard.resource().as_str(), guard.claim());
-    let end = match scene.store {
-        StoreKind::Database => network::lease_end(name, claim),
-        StoreKind::Redis | StoreKind::Sentinel | StoreKind::Cluster => {
-            redis::lease_end(name, claim)
-        }
-        _ => None,
-    };
+    if !scene.store.has_clock() || guard.remaining().is_zero() {
+        return;
+    }
+
+    let name = guard.resource().as_str();
+    let claim = guard.claim();
     let deadline = executor::to_true_time(scene.jobs[job].host, guard.deadline());
+    let describe = |place, end: Option<Duration>| {
+        format!("#{job} holds until {deadline:.3?}, and its lease {place} ends at {end:.3?}")
+    };
+
+    if scene.jobs[job].options.is_durable {
+        let end = redis::replicated_lease_end(name, claim);
+        if end < Some(deadline) {
+            report(Guarantee::Durability, describe("on the replicas", end));
+        }
+    }
+
     let is_erased = |checker: &Checker| {
         let mut job_holds =
             checker.history.holds.iter().filter(|it| (it.job, it.claim) == (job, claim));
         job_holds.any(|hold| checker.may_be_erased(hold, now()))
     };
-    let end = end.filter(|end| *end < deadline && !guard.remaining().is_zero());
-    if let Some(end) = end.filter(|_| !is_excused(scene, job, is_erased)) {
-        let details =
-            format!("#{job} holds until {deadline:.3?}, and the store's lease ends at {end:.3?}");
-        report(Guarantee::StoreKeepsLease, details);
+    let end = stored_lease_end(scene.store, name, claim);
+    if end < Some(deadline) && !is_excused(scene, job, is_erased) {
+        report(Guarantee::StoreKeepsLease, describe("in the store", end));
     }
+}
+
+/// Returns `None` if the store does not have the claim at all.
+fn stored_lease_end(store: StoreKind, name: &str, claim: ClaimId) -> Option<Duration> {
+    let prefix = if store.has_fallback() { "fallback:" } else { "" };
+    let on_redis = redis::lease_ends(&format!("{prefix}{name}"), claim);
+
+    if store == StoreKind::Redlock {
+        // A server that has lost its data does not vote, which protects the hold just as well.
+        let quarantined = std::iter::repeat_n(Duration::MAX, redis::flushed_server_count());
+        return quarantined.chain(on_redis).nth(redis::shard_count(store) / 2);
+    }
+    on_redis.first().copied().max(network::lease_end(name, claim))
 }
 
 /// Checks the result of `Guard::run`.

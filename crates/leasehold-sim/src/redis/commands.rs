@@ -3,6 +3,7 @@
 use super::keyspace::{is_write, keys};
 use super::resp::{Resp, bulk, error, ok};
 use super::{Deployment, ServerId, scripts, wall_clock};
+use crate::fault::FaultKind;
 use crate::network;
 
 impl Deployment {
@@ -19,7 +20,11 @@ impl Deployment {
             }
             (["HELLO", "3"], None) => Resp::List(vec![bulk("mode"), bulk("sentinel")]),
             (["SENTINEL", "GET-MASTER-ADDR-BY-NAME", _], None) => {
-                Resp::List(vec![bulk(self.primary(0).host()), bulk(6379)])
+                let is_stale = self.session(session).can_be_stale
+                    && !network::active_faults(|it| it.kind == FaultKind::StaleSentinel).is_empty();
+                let primary =
+                    if is_stale { ServerId { shard: 0, index: 0 } } else { self.primary(0) };
+                Resp::List(vec![bulk(primary.host()), bulk(6379)])
             }
             (_, None) => error(format_args!("ERR unknown command '{}'", parts[0])),
             (["SCRIPT", "LOAD", source], Some(id)) => bulk(self.load_script(id, source)),

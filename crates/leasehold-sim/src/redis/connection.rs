@@ -4,9 +4,9 @@ use super::resp::{Resp, take_command};
 use super::shard::ServerState;
 use super::{Deployment, ServerId, with};
 use crate::executor::{self, now, sleep, sleep_until, with_random};
+use crate::fault::{Fault, FaultKind};
 use crate::history;
 use crate::network::{self, Route, SYN_INTERVAL};
-use crate::scene::FaultKind;
 use leasehold::simulation::Boxed;
 use std::io;
 use std::time::Duration;
@@ -24,6 +24,8 @@ type Segment = (Duration, Vec<u8>);
 pub(super) struct Session {
     /// `None` for a sentinel.
     pub(super) server: Option<ServerId>,
+    /// True for the sentinel that `StaleSentinel` affects.
+    pub(super) can_be_stale: bool,
     pub(super) channel: Option<String>,
     /// True after `ASKING`.
     pub(super) is_asking: bool,
@@ -36,6 +38,7 @@ pub(super) struct Session {
 /// Connects a client's host to the server or sentinel with this name.
 pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>> {
     let server = ServerId::from_host(name);
+    let can_be_stale = name == "s0.invalid";
     let route = Route { host, server: server.map(|server| server.shard) };
     // A separate task, because the library treats each wake-up as progress.
     let (sender, connected) = oneshot::channel();
@@ -44,7 +47,7 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
         while !sender.is_closed() {
             network::wait_until_reachable(route).await;
             let result = match with(|it| server.map(|server| it.server(server).state)) {
-                Some(ServerState::Running) | None => Ok(accept(route, server)),
+                Some(ServerState::Running) | None => Ok(accept(route, server, can_be_stale)),
                 Some(ServerState::Killed) => Err(io::ErrorKind::ConnectionRefused.into()),
                 Some(ServerState::Vanished) => {
                     sleep(SYN_INTERVAL).await;
@@ -57,11 +60,19 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
     Box::pin(async { connected.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) })
 }
 
-fn accept(route: Route, server: Option<ServerId>) -> DuplexStream {
+fn accept(route: Route, server: Option<ServerId>, can_be_stale: bool) -> DuplexStream {
     let (client_end, server_end) = tokio::io::duplex(1 << 20);
     let (reader, writer) = tokio::io::split(server_end);
     let ((to_server, requests), (to_client, replies)) = (unbounded_channel(), unbounded_channel());
-    let session = Session { server, channel: None, is_asking: false, offset: 0, route, to_client };
+    let session = Session {
+        server,
+        can_be_stale,
+        channel: None,
+        is_asking: false,
+        offset: 0,
+        route,
+        to_client,
+    };
     let id = executor::new_id();
     with(|deployment| deployment.sessions.insert(id, session));
     executor::spawn(None, send_requests(route, reader, to_server));
@@ -185,6 +196,12 @@ impl Deployment {
         let sessions = self.sessions.iter().filter(|(_, it)| it.server == Some(server));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.close(id, is_silent));
+    }
+
+    pub(super) fn kill_connections(&mut self, fault: Fault) {
+        let sessions = self.sessions.iter().filter(|(_, it)| fault.affects(it.route.host));
+        let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
+        ids.into_iter().for_each(|id| self.close(id, true));
     }
 
     fn close(&mut self, id: u64, is_silent: bool) {

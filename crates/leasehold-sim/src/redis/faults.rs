@@ -5,8 +5,9 @@ use super::keyspace::Keyspace;
 use super::shard::ServerState;
 use super::{Deployment, ServerId, lock_key, with};
 use crate::executor::{now, sleep, sleep_until, with_random};
+use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::scene::{Fault, FaultKind, LOCK_NAMES};
+use crate::scene::LOCK_NAMES;
 use std::time::Duration;
 
 /// How long after a failover the failed primary returns as a replica.
@@ -25,6 +26,7 @@ pub(crate) async fn inject(fault: Fault) {
     match fault.kind {
         _ if !is_running => {}
         FaultKind::ForgetScripts => with(|redis| redis.server_mut(id).scripts.clear()),
+        FaultKind::DeadConnections => with(|redis| redis.kill_connections(fault)),
         FaultKind::Flush => with(|redis| redis.flush_keys(id, fault)),
         FaultKind::Restart | FaultKind::RestartEmpty => restart(id, fault).await,
         FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_replicas => {

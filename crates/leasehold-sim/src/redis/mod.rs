@@ -21,6 +21,7 @@ use keyspace::{Data, Entry, Keyspace};
 use leasehold::ClaimId;
 use shard::{Server, Shard};
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -92,29 +93,44 @@ pub(crate) fn initial_shard(name: &str) -> usize {
     Slots::default().owner(slot_of(&lock_key(name)))
 }
 
-/// When a claim's lease expires on the primary. `None` if the claim holds no lock there.
-pub(crate) fn lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
+pub(crate) fn flushed_server_count() -> usize {
+    with(|redis| redis.flushed_shards.len())
+}
+
+pub(crate) fn delete_lock(name: &str) {
+    with(|redis| redis.server_mut(redis.primary(0)).keys.put(&lock_key(name), None));
+}
+
+/// When a claim's lease expires on each primary that has it, latest first.
+pub(crate) fn lease_ends(name: &str, claim: ClaimId) -> Vec<Duration> {
     with(|redis| {
-        let mut primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
-        primaries.find_map(|server| lease_in_entry(server.keys.0.get(&lock_key(name))?, claim))
+        let primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
+        let entries = primaries.filter_map(|server| server.keys.0.get(&lock_key(name)));
+
+        let mut ends: Vec<_> = entries.filter_map(|entry| lease_in_entry(entry, claim)).collect();
+        ends.sort_by_key(|end| Reverse(*end));
+        ends
     })
 }
 
-pub(crate) fn is_replicated(name: &str, claim: ClaimId) -> bool {
+/// When a claim's lease expires on the replicas. `None` if they do not have it.
+pub(crate) fn replicated_lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     with(|redis| {
-        let mut entries =
+        let entries =
             redis.shards.iter_mut().filter_map(|it| it.sync_replicas().0.get(&lock_key(name)));
-        entries.any(|entry| lease_in_entry(entry, claim).is_some())
+        entries.filter_map(|entry| lease_in_entry(entry, claim)).max()
     })
 }
 
-/// Parses a lock's value, whose formats `queue.lua` and `record_create.lua` describe.
+/// Parses a lock's value, whose formats `queue.lua`, `quorum_vote.lua` and
+/// `record_create.lua` describe.
 fn lease_in_entry(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let Data::Text(value) = &entry.data else { return None };
     if let Some((header, record)) = value.strip_prefix('=').and_then(|it| it.split_once('\n')) {
         return lease_in_record(record, header.rsplit(' ').next()?.parse().ok()?, claim);
     }
-    let (holder, delay_ms) = value.trim_start_matches('!').split_once('+')?;
+    let without_ballot = value.split('@').next()?;
+    let (holder, delay_ms) = without_ballot.trim_start_matches('!').split_once('+')?;
     let end_ms = entry.expires_ms? + 1 - delay_ms.parse().unwrap_or(0);
     (holder == claim.to_string())
         .then(|| Duration::from_millis(end_ms as u64).saturating_sub(START_TIME))

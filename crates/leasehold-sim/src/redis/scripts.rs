@@ -28,11 +28,20 @@ pub(super) fn load(source: &str) -> String {
             return digest.clone();
         }
         let digest = redis::Script::new(source).get_hash().to_owned();
-        let function = this.lua.load(source).into_function().expect("the script is valid Lua");
+        let function =
+            this.lua.load(mutated(source)).into_function().expect("the script is valid Lua");
         this.compiled.borrow_mut().insert(digest.clone(), function);
         this.digests.borrow_mut().insert(source.to_owned(), digest.clone());
         digest
     })
+}
+
+/// Applies the change that `cargo xtask mutants` is testing, if any.
+fn mutated(source: &str) -> String {
+    match ["LEASEHOLD_LUA_ORIGINAL", "LEASEHOLD_LUA_MUTANT"].map(std::env::var) {
+        [Ok(original), Ok(mutant)] => source.replace(&original, &mutant),
+        _ => source.to_owned(),
+    }
 }
 
 /// Runs a loaded script. `args` is the whole `EVAL` or `EVALSHA` command.

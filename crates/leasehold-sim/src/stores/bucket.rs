@@ -61,6 +61,10 @@ impl Store for Bucket {
         }
     }
 
+    fn delete_record(&mut self, name: &str) {
+        self.objects.retain(|url, _| url.rsplit('/').next() != Some(name));
+    }
+
     fn writes(&self) -> Writes {
         self.writes
     }

@@ -1,6 +1,6 @@
 //! Databases that execute the statements of the PostgreSQL store.
 
-use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
+use super::{Store, Subscriber, Writes, lease_in_record, ok, subscription};
 use crate::executor::{START_TIME, now};
 use leasehold::ClaimId;
 use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
@@ -71,6 +71,10 @@ impl Store for Databases {
         if self.has_committed { self.commit_latency } else { Duration::ZERO }
     }
 
+    fn delete_record(&mut self, name: &str) {
+        self.by_url.values_mut().for_each(|database| drop(database.rows.remove(name)));
+    }
+
     fn writes(&self) -> Writes {
         let sum = |field: fn(Writes) -> u64| self.by_url.values().map(|it| field(it.writes)).sum();
         Writes { total: sum(|writes| writes.total), conflicts: sum(|writes| writes.conflicts) }
@@ -81,8 +85,8 @@ impl Store for Databases {
     }
 
     fn lease_end(&self, name: &str, claim: ClaimId) -> Option<Duration> {
-        let row = self.by_url.get(DATABASE_URL)?.rows.get(name)?;
-        lease_in_record(&row.text, row.time_base?, claim)
+        let rows = self.by_url.values().filter_map(|database| database.rows.get(name));
+        rows.filter_map(|row| lease_in_record(&row.text, row.time_base?, claim)).max()
     }
 }
 

@@ -7,6 +7,7 @@ mod messages;
 
 use super::{Store, Subscriber, Writes, ok, status, subscription};
 use crate::executor::now;
+use crate::history;
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
 use messages::{
     Compare, GrantRequest, GrantResponse, Header, KeyValue, LeaseRequest, LeaseResponse, Operate,
@@ -62,6 +63,11 @@ impl Store for Etcd {
         }
     }
 
+    fn delete_record(&mut self, name: &str) {
+        self.keys.retain(|key, _| record_name(key) != Some(name));
+        self.revision += 1;
+    }
+
     fn writes(&self) -> Writes {
         self.writes
     }
@@ -69,6 +75,11 @@ impl Store for Etcd {
 
 fn decode<T: Message + Default>(request: &NetworkRequest) -> T {
     T::decode(&*request.body).expect("the client sends valid messages")
+}
+
+/// The name of the lock, if this is the key of a record.
+fn record_name(key: &[u8]) -> Option<&str> {
+    str::from_utf8(key).ok()?.strip_prefix("leasehold/r/")?.strip_suffix('\n')
 }
 
 /// True if a key lies in a range; an empty end selects one key.
@@ -81,7 +92,13 @@ impl Etcd {
         let (lease_count, key_count) = (self.leases.len(), self.keys.len());
         self.leases.retain(|id, expiry| !should_remove(*id, *expiry));
         if self.leases.len() < lease_count {
-            self.keys.retain(|_, entry| entry.lease == 0 || self.leases.contains_key(&entry.lease));
+            self.keys.retain(|key, entry| {
+                let is_kept = entry.lease == 0 || self.leases.contains_key(&entry.lease);
+                if !is_kept && let Some(name) = record_name(key) {
+                    history::with(|history| history.expired_records.push((now(), name.into())));
+                }
+                is_kept
+            });
             self.revision += i64::from(self.keys.len() < key_count);
         }
     }

@@ -36,6 +36,12 @@ impl Store for ApiServer {
         }
     }
 
+    fn delete_record(&mut self, name: &str) {
+        if let Some(lease) = self.leases.remove(name) {
+            self.commit(name, lease, "DELETED");
+        }
+    }
+
     fn writes(&self) -> Writes {
         self.writes
     }

@@ -29,6 +29,9 @@ pub(crate) trait Store {
 
     fn writes(&self) -> Writes;
 
+    /// Deletes a lock behind its clients' backs.
+    fn delete_record(&mut self, name: &str);
+
     /// How long the response to the last request waits for its commit.
     fn response_delay(&self) -> Duration {
         Duration::ZERO

@@ -65,7 +65,7 @@ fn renewal_backlog_loses_no_lock() {
 fn random_crowds_violate_no_guarantee() {
     let campaign = Campaign { size: Size::Crowd, control: None };
 
-    let failures = campaign.search(0..200);
+    let failures = campaign.search(0..200).failures;
 
     if let Some((seed, violation)) = failures.first() {
         panic!("{} scenes failed\n{}", failures.len(), campaign.report(*seed, violation));

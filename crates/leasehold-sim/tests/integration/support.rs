@@ -1,6 +1,8 @@
 //! Building blocks for scenes.
 
-use leasehold_sim::{Campaign, History, Host, Job, LockKind, Scene, Size, Timeline, run};
+use leasehold_sim::{
+    Campaign, History, Host, Job, LockKind, Scene, Size, Timeline, generate, run, vary,
+};
 use std::time::Duration;
 
 pub const CAMPAIGN: Campaign = Campaign { size: Size::Small, control: None };
@@ -23,4 +25,9 @@ pub fn run_checked(scene: &Scene) -> History {
     let history = run(scene);
     assert!(history.violations.is_empty(), "{}", Timeline(scene, &history));
     history
+}
+
+/// The scene of a seed without aimed faults or a calm phase.
+pub fn timed_scene(seed: u64) -> Scene {
+    vary(generate(seed, Size::Small))
 }

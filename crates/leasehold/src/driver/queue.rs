@@ -251,6 +251,12 @@ impl QueueStep<'_> {
         if let Some(reply) = resumed.and_then(|it| it.local_reply(request.verb, self.now)) {
             return self.state.machine.handle(self.now, claim, Input::Reply(request.no, reply));
         }
+
+        #[cfg(feature = "_simulation")]
+        if let Some(simulator) = crate::runtime::simulation::current() {
+            simulator.on_request(resource.as_str(), claim, request.verb);
+        }
+
         let operation = match request.verb {
             Verb::Claim(ask) => Operation::Claim(ask),
             Verb::Renew { detached, tokens } => {

@@ -154,6 +154,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
         None
     }
 
+    /// True if locks can move to another store, which does not know their cooldowns.
+    #[doc(hidden)]
+    fn can_switch_stores(&self) -> bool {
+        false
+    }
+
     /// Atomically applies a request to the store's [access record](leasehold_core::access). Only
     /// for stores that can arbitrate a fallback, by deciding which store is in use; others fail.
     fn access(&self, request: AccessRequest, deadline: Instant) -> EngineFuture<AccessReply> {

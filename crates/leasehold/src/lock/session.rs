@@ -26,6 +26,8 @@ pub(crate) struct ClientSession {
     holds_by_owner: Mutex<WeakMap<(Owner, ResourceName), SharedHold>>,
     #[cfg(feature = "tracing")]
     pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
+    #[cfg(feature = "tracing")]
+    warned_about_cooldown: std::sync::Once,
 }
 
 /// An identity that may acquire a lock again while it holds it (re-entrancy).
@@ -67,6 +69,8 @@ impl ClientSession {
             holds_by_owner: Mutex::default(),
             #[cfg(feature = "tracing")]
             held_by_task: Default::default(),
+            #[cfg(feature = "tracing")]
+            warned_about_cooldown: std::sync::Once::new(),
         })
     }
 
@@ -92,6 +96,12 @@ impl ClientSession {
 
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
         if self.read_only { Err(Error::config("this client is read-only")) } else { Ok(()) }
+    }
+
+    pub(crate) fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
+        (!cooldown.is_zero() && self.driver.engine().can_switch_stores()).then_some(
+            "a minimum hold time or lock delay is lost when the fallback switches stores, so a scheduled job can run twice: use the database alone for this lock",
+        )
     }
 
     /// Acquires `lock`, or returns the hold that `owner` already has.
@@ -142,6 +152,13 @@ impl ClientSession {
     fn check_policy(&self, policy: &HoldPolicy) -> Result<(), Error> {
         self.check_writable()?;
         policy.check()?;
+
+        #[cfg(feature = "tracing")]
+        if let Some(warning) = self.cooldown_warning(policy.min_hold.max(policy.lock_delay)) {
+            self.warned_about_cooldown
+                .call_once(|| tracing::warn!(target: "leasehold", "{warning}"));
+        }
+
         let capabilities = self.driver.engine().capabilities();
         if policy.durability != Durability::Server && !capabilities.durability {
             let message = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; in other stores, durability depends on the server's configuration";

@@ -3,7 +3,7 @@
 //! Only builds with the feature `_simulation` have it, and it affects only the threads that
 //! [`install`] a simulator.
 
-use leasehold_core::Instant;
+use leasehold_core::{ClaimId, Instant, Verb};
 use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
@@ -36,6 +36,8 @@ pub trait Simulator: Sync {
     fn connect(&self, host: &str) -> Boxed<io::Result<DuplexStream>>;
     /// Sends a request over a connection pool.
     fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>>;
+    /// Learns of a request that the driver is about to send, so that a fault can be aimed at it.
+    fn on_request(&self, lock: &str, claim: ClaimId, verb: Verb);
 }
 
 /// A request to a simulated store, in the form of HTTP.

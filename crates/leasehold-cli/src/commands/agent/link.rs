@@ -2,6 +2,7 @@
 
 use super::capacities::MismatchQueue;
 use super::credentials::SuppliedCredentials;
+use super::requests::AcquireRequest;
 use super::worker::RecentExits;
 use crate::store::Store;
 use leasehold::url::Scheme;
@@ -42,6 +43,7 @@ pub struct ConnectedClient {
     pub exits: Rc<RecentExits>,
     warned_about_name: Cell<bool>,
     warned_about_tickets: Cell<bool>,
+    warned_about_cooldown: Cell<bool>,
     /// The warnings about the store that the process has not received yet.
     store_warnings: RefCell<Vec<String>>,
 }
@@ -56,11 +58,15 @@ impl ConnectedClient {
         }
     }
 
-    /// Returns the warnings about the store and the first about a lock name, each once per process.
-    pub fn take_warnings(&self, guards: &[Guard]) -> Vec<String> {
+    /// Returns the warnings about the store, a lock name and a cooldown, each once per process.
+    pub fn take_warnings(&self, guards: &[Guard], request: &AcquireRequest) -> Vec<String> {
         let warning = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
         let mut all = self.store_warnings.take();
         all.extend(warning.filter(|_| !self.warned_about_name.replace(true)));
+
+        let cooldown = Duration::from_millis(request.min_hold_ms.max(request.lock_delay_ms));
+        let warning = self.client.cooldown_warning(cooldown);
+        all.extend(warning.filter(|_| !self.warned_about_cooldown.replace(true)).map(String::from));
         all
     }
 }
@@ -166,6 +172,7 @@ impl StoreLink {
                 exits: Rc::default(),
                 warned_about_name: Cell::new(false),
                 warned_about_tickets: Cell::new(false),
+                warned_about_cooldown: Cell::new(false),
             })),
             Err(error) => drop(self.last_error.replace(Some(error))),
         }

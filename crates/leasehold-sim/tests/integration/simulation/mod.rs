@@ -3,10 +3,12 @@
 mod controls;
 mod redis;
 
-use crate::support::{CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked};
+use crate::support::{
+    CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene,
+};
 use leasehold_sim::{
-    Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, Size,
-    StoreKind, generate, run, run_traced,
+    Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene,
+    SearchResult, Size, StoreKind, generate, run, run_traced,
 };
 use std::ops::Range;
 use std::time::Duration;
@@ -32,7 +34,8 @@ fn more_random_scenes_violate_no_guarantee() {
 }
 
 fn assert_seeds_pass(seeds: Range<u64>) {
-    let failures = CAMPAIGN.search(seeds);
+    let SearchResult { failures, waiting } = CAMPAIGN.search(seeds);
+    println!("{waiting}");
 
     if let Some((seed, violation)) = failures.first() {
         panic!("{} scenes failed\n{}", failures.len(), CAMPAIGN.report(*seed, violation));
@@ -70,7 +73,7 @@ fn documented_delays_are_not_violations() {
     ];
 
     for (seed, store, delay) in seeds {
-        let scene = CAMPAIGN.scene(seed);
+        let scene = timed_scene(seed);
         assert_eq!((scene.store, run(&scene).violations), (store, vec![]), "{delay}");
     }
 }

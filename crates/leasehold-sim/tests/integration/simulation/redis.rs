@@ -1,6 +1,6 @@
 //! Fixed scenes on Redis, most of them repeated with different fault times.
 
-use crate::support::{CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked};
+use crate::support::{MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene};
 use leasehold_sim::{
     AcquireOutcome, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind,
 };
@@ -44,7 +44,7 @@ fn release_hands_off_lock_despite_lock_delay() {
 /// The release reaches the queue's server just after the first waiter got that server's vote.
 #[test]
 fn redlock_release_wakes_waiter_with_minority_of_votes() {
-    let scene = CAMPAIGN.scene(33_313);
+    let scene = timed_scene(33_313);
     assert_eq!(scene.store, StoreKind::Redlock);
 
     run_checked(&scene);
@@ -54,7 +54,7 @@ fn redlock_release_wakes_waiter_with_minority_of_votes() {
 #[test]
 fn failover_keeps_slow_clients_and_token_order() {
     for (seed, store) in [(18_884, StoreKind::Sentinel), (20_425, StoreKind::Cluster)] {
-        let scene = CAMPAIGN.scene(seed);
+        let scene = timed_scene(seed);
         assert_eq!(scene.store, store);
 
         run_checked(&scene);
@@ -270,7 +270,7 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
 /// A burst of arrivals causes conflicts, while the holder's own client has two waiters.
 #[test]
 fn renewal_does_not_wait_for_backoff_of_its_own_waiters() {
-    let scene = CAMPAIGN.scene(9_254);
+    let scene = timed_scene(9_254);
     assert_eq!(scene.store, StoreKind::Sentinel);
 
     run_checked(&scene);

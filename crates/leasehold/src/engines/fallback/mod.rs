@@ -273,6 +273,10 @@ impl Engine for FallbackEngine {
         database.expect("`connect` opens the second store").discard(resource, deadline)
     }
 
+    fn can_switch_stores(&self) -> bool {
+        true
+    }
+
     fn warnings(&self) -> Vec<String> {
         self.shared.second.get().map(|database| database.warnings()).unwrap_or_default()
     }

@@ -53,6 +53,12 @@ impl RttEstimator {
         *samples = samples.saturating_add(1);
     }
 
+    /// Lowers the estimate to the duration of a call that may have taken several round trips.
+    pub(crate) fn add_upper_bound(&self, bound: Duration) {
+        let (estimate, _) = &mut *self.0.locked();
+        *estimate = bound.min(*estimate);
+    }
+
     fn estimate(&self) -> Duration {
         self.0.locked().0
     }

@@ -129,7 +129,11 @@ impl<S: RecordStore> Locks<S> {
             Write::Done(version) => {
                 return Ok(vec![to_reply(RecordReply::Claim(reply), request, version)?]);
             }
-            Write::Conflict(stored) => return self.apply_one(request, Some((stored, now))).await,
+            Write::Conflict(stored) => {
+                // An estimate from a slower time would keep this waiter out of the queue.
+                self.rtt.add_upper_bound(self.runtime.now().since(now));
+                return self.apply_one(request, Some((stored, now))).await;
+            }
             Write::Appended(stored) => stored,
         };
         self.rtt.add_sample(self.runtime.now().since(now));

@@ -269,7 +269,11 @@ impl Session {
             claims: set_guards().map(|it| (it.resource().as_str(), AsString(it.claim()))).collect(),
             resumed: hold.worker().map(|worker| ResumedLock::new(req, worker.id())),
             capacities: self.take_mismatches(),
-            warnings: self.link.connected().map(|it| it.take_warnings(guards)).unwrap_or_default(),
+            warnings: self
+                .link
+                .connected()
+                .map(|it| it.take_warnings(guards, req))
+                .unwrap_or_default(),
         };
         self.outbox.respond(id, response);
         self.claims.borrow_mut().insert(id, SessionClaim::Holding(hold));

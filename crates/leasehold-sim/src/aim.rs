@@ -1,0 +1,119 @@
+//! Counts the requests of a run, and triggers the faults that are aimed at them.
+
+use crate::executor::{now, with_random};
+use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
+use crate::history::{self, History};
+use crate::redis;
+use crate::scene::{Scene, StoreKind, lock_index, lock_name};
+use leasehold_core::{ClaimId, Verb};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use tokio::sync::oneshot;
+
+/// The host and the lock of a request that a fault has waited for.
+#[derive(Clone, Copy)]
+pub(crate) struct Victim {
+    pub(crate) host: usize,
+    pub(crate) lock: usize,
+}
+
+#[derive(Default)]
+struct Triggers {
+    store: Option<StoreKind>,
+    counts: BTreeMap<RequestKind, u32>,
+    armed: Vec<(AimedFault, oneshot::Sender<(Victim, Vec<Fault>)>)>,
+}
+
+thread_local! {
+    static TRIGGERS: RefCell<Triggers> = RefCell::default();
+}
+
+/// Returns a future for the victim, and for the faults that were added to the history.
+pub(crate) fn arm(scene: &Scene, fault: AimedFault) -> oneshot::Receiver<(Victim, Vec<Fault>)> {
+    let (sender, receiver) = oneshot::channel();
+
+    TRIGGERS.with_borrow_mut(|triggers| {
+        triggers.store = Some(scene.store);
+        triggers.armed.push((fault, sender));
+    });
+    receiver
+}
+
+pub(crate) fn disarm_all() {
+    drop(TRIGGERS.take());
+}
+
+/// Adds the faults at once, so that they apply to this very request.
+pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
+    TRIGGERS.with_borrow_mut(|triggers| {
+        let Some(store) = triggers.store.filter(|_| !triggers.armed.is_empty()) else { return };
+        let sender = Victim { host, lock: lock_index(name) };
+
+        for (kind, victim) in history::with(|history| classify(history, sender, claim, verb)) {
+            let count = triggers.counts.entry(kind).or_default();
+            *count += 1;
+
+            let due =
+                triggers.armed.extract_if(.., |(it, _)| (it.target, it.nth) == (kind, *count));
+            for (aimed, trigger) in due {
+                let faults = faults_of(aimed, victim, store);
+                history::with(|history| history.faults.extend(&faults));
+                let _ = trigger.send((victim, faults));
+            }
+        }
+    });
+}
+
+/// A release can be two things at once, since it is also the grant to the first waiter.
+fn classify(
+    history: &History,
+    sender: Victim,
+    claim: ClaimId,
+    verb: Verb,
+) -> Vec<(RequestKind, Victim)> {
+    let was_reported = history.holds.iter().any(|hold| hold.claim == claim);
+    let mut running = history.attempts.iter().filter(|it| {
+        it.job.uses(sender.lock) && it.started.is_some() && history.crashes[it.job.host].is_none()
+    });
+
+    let kind = match verb {
+        Verb::Claim(_) => {
+            let is_held = running.any(|it| it.granted().is_some() && it.released.is_none());
+            return Vec::from_iter((!is_held).then_some((RequestKind::Grant, sender)));
+        }
+        Verb::Renew { detached: true, .. } => RequestKind::Detach,
+        Verb::Renew { .. } if was_reported => RequestKind::Renewal,
+        Verb::Renew { .. } => RequestKind::Confirmation,
+        Verb::Release { .. } if was_reported => RequestKind::Release,
+        Verb::Release { .. } => RequestKind::Withdrawal,
+    };
+
+    let first_waiter = running.filter(|it| it.outcome.is_none()).min_by_key(|it| it.started);
+    let grant = first_waiter
+        .filter(|_| kind == RequestKind::Release)
+        .map(|waiter| (RequestKind::Grant, Victim { host: waiter.job.host, ..sender }));
+    [(kind, sender)].into_iter().chain(grant).collect()
+}
+
+fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> {
+    let servers = redis::shard_count(store);
+    let server = match store {
+        StoreKind::Cluster => redis::initial_shard(&lock_name(victim.lock)),
+        _ => with_random(|random| random.between(1, servers as u64)) as usize - 1,
+    };
+    let new_fault = |kind: FaultKind, length| Fault {
+        host: (!kind.is_in_store()).then_some(victim.host),
+        server,
+        is_certain: true,
+        ..Fault::new(kind, now() + aimed.delay, length)
+    };
+
+    match aimed.effect {
+        Effect::Fault(kind, length) => vec![new_fault(kind, length)],
+        Effect::CutOffFromMajority(length) => (0..servers)
+            .filter(|other| *other != server)
+            .map(|server| Fault { server, ..new_fault(FaultKind::Unreachable, length) })
+            .collect(),
+        Effect::Revoke(_) => Vec::new(),
+    }
+}

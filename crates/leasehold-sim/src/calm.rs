@@ -1,0 +1,89 @@
+//! The end of a random scene: the faults stop, and the clients that survived them must work again.
+
+use crate::executor::{now, sleep, sleep_until};
+use crate::history::{self, Attempt};
+use crate::random::Random;
+use crate::scene::{Host, Job, LOCK_NAMES, LockKind, LockOptions, Phase, Scene};
+use crate::{aim, check};
+use std::time::Duration;
+
+/// In a crowd, only the first clients take part.
+const MAX_CLIENTS: usize = 6;
+
+/// How often the end of a phase is looked for.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Adds the jobs of the last two phases.
+pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
+    let random = &mut Random(scene.seed.rotate_left(16) ^ 0xca1);
+    let first = scene.jobs[0];
+    let LockOptions { ttl, is_durable, .. } = first.options;
+    let heartbeat = scene.store.heartbeat(ttl);
+    let plain = Job {
+        phase: Phase::Calm,
+        lock: first.lock,
+        options: LockOptions { ttl, is_durable, ..LockOptions::default() },
+        ..Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_millis(10))
+    };
+
+    // A new client takes the lock without waiting, and the old ones queue behind it.
+    let work = random.pick(&[heartbeat * 2, ttl / 2, ttl * 11 / 10]);
+    let holder = Job { timeout: Some(Duration::ZERO), work, ..plain };
+    let waiters: Vec<Job> = (0..MAX_CLIENTS)
+        .filter_map(|host| scene.jobs.iter().find(|job| job.host == host))
+        .map(|old| Job { host: old.host, kind: old.kind, start: random.up_to(work), ..plain })
+        .collect();
+
+    let used_locks =
+        (0..LOCK_NAMES.len()).filter(|lock| scene.jobs.iter().any(|it| it.uses(*lock)));
+    let recovery: Vec<Job> =
+        used_locks.map(|lock| Job { phase: Phase::Recovery, lock, ..plain }).collect();
+
+    scene.add_host(Host::default(), recovery.into_iter().chain([holder]));
+    scene.jobs.extend(waiters);
+    scene
+}
+
+/// Calls `start` at the start of each phase after the first.
+pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
+    let speed_up = || history::with(|history| history.fast_since = Some(now()));
+
+    if !check::is_fast_enough(scene) {
+        wait_for_jobs(Phase::Faults, end_of_slow_network(scene)).await;
+        speed_up();
+    }
+    wait_for_jobs(Phase::Faults, Duration::MAX).await;
+    if check::is_fast_enough(scene) && !check::has_time_for_conflicts(scene) {
+        speed_up();
+    }
+
+    aim::disarm_all();
+    sleep_until(history::with(|history| check::end_of_faults(scene, history))).await;
+    start(Phase::Recovery);
+    wait_for_jobs(Phase::Recovery, Duration::MAX).await;
+
+    sleep(history::with(|history| check::settling_time(scene, history))).await;
+    start(Phase::Calm);
+}
+
+/// On a network that is too slow, the jobs may never finish.
+pub(crate) fn end_of_slow_network(scene: &Scene) -> Duration {
+    let jobs = scene.jobs.iter().filter(|job| job.phase == Phase::Faults);
+    jobs.map(|job| job.start + job.options.ttl * 4).max().unwrap_or_default()
+}
+
+/// Also waits for the operators.
+async fn wait_for_jobs(phase: Phase, deadline: Duration) {
+    let is_over = || {
+        history::with(|history| {
+            let has_ended =
+                |it: &Attempt| it.finished.is_some() || history.crashes[it.job.host].is_some();
+            let mut attempts = history.attempts.iter().filter(|it| it.job.phase == phase);
+            attempts.all(has_ended) && history.busy_operators == 0
+        })
+    };
+
+    while !is_over() && now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,100 @@
+//! Splits a run at its calm phase, and decides when that can start.
+
+use super::health::{FAILBACK_DELAY, QUARANTINE_DELAY, is_too_slow_for};
+use super::{Checker, SECOND};
+use crate::fault::{Fault, FaultKind};
+use crate::history::History;
+use crate::scene::{Job, Phase, Scene, StoreKind};
+use std::ops::Range;
+use std::time::Duration;
+
+/// A part of a run, as if it were the whole.
+pub(super) struct PhaseView {
+    pub(super) scene: Scene,
+    pub(super) history: History,
+    /// The number of the first job in the whole scene.
+    pub(super) first_job: usize,
+}
+
+impl PhaseView {
+    /// Returns `None` if the network was too slow until the end.
+    pub(super) fn before_calm(scene: &Scene, history: &History) -> Option<PhaseView> {
+        let mut view = PhaseView::new(scene, history, 0..first_calm_job(scene));
+
+        // To a job whose TTL is too short for the network, the store is unavailable.
+        for attempt in history.attempts.iter().filter(|it| is_too_slow_for(scene, &it.job)) {
+            let Job { host, start, .. } = attempt.job;
+            let ends = attempt.finished.into_iter().chain(history.crashes[host]);
+
+            if let Some(length) = ends.fold(history.fast_since?, Duration::min).checked_sub(start) {
+                let fault = Fault::new(FaultKind::Unavailable, start, length);
+                view.history
+                    .faults
+                    .extend(attempt.started.map(|_| Fault { host: Some(host), ..fault }));
+            }
+        }
+
+        view.history.faults.extend(failback_attempts(scene, history));
+        Some(view)
+    }
+
+    /// Has none of the faults, operators and leases that could excuse anything.
+    pub(super) fn calm(scene: &Scene, history: &History) -> PhaseView {
+        let mut view = PhaseView::new(scene, history, first_calm_job(scene)..scene.jobs.len());
+
+        if history.fast_since.is_some() {
+            view.scene.round_trip = scene.fast_round_trip();
+        }
+        view.history.faults.clear();
+        view.history.data_losses.clear();
+        view.history.interventions.clear();
+        view
+    }
+
+    fn new(scene: &Scene, history: &History, jobs: Range<usize>) -> PhaseView {
+        let scene = Scene { jobs: scene.jobs[jobs.clone()].to_vec(), ..scene.clone() };
+
+        let mut history = history.clone();
+        history.attempts = history.attempts[jobs.clone()].to_vec();
+        history.holds.retain(|hold| jobs.contains(&hold.job));
+        history.holds.iter_mut().for_each(|hold| hold.job -= jobs.start);
+
+        PhaseView { scene, history, first_job: jobs.start }
+    }
+}
+
+/// After a switch, the clients of a fallback pause at each full minute of the database's clock.
+fn failback_attempts(scene: &Scene, history: &History) -> impl Iterator<Item = Fault> {
+    let has_switched =
+        scene.store.has_fallback() && history.holds.iter().any(|hold| hold.token.epoch() > 1);
+    let minutes = if has_switched { history.end.as_secs() as u32 / 60 } else { 0 };
+
+    (1..=minutes)
+        .map(|minute| Fault::new(FaultKind::Unavailable, SECOND * (60 * minute - 1), SECOND))
+}
+
+fn first_calm_job(scene: &Scene) -> usize {
+    scene.jobs.partition_point(|job| job.phase < Phase::Calm)
+}
+
+/// When the last delayed message has arrived, and all clients have reconnected.
+pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
+    let checker = Checker::new(scene, history);
+    let ends = checker.faults().map(|fault| checker.end_of_messages(fault));
+
+    ends.chain(history.fast_since.map(|at| at + checker.slack())).max().unwrap_or_default()
+}
+
+/// How long after a successful acquire the faults may still have an effect.
+pub(crate) fn settling_time(scene: &Scene, history: &History) -> Duration {
+    let checker = Checker::new(scene, history);
+    let had_faults = checker.faults().next().is_some() || history.fast_since.is_some();
+
+    // The queue entries of dead waiters last for three heartbeats.
+    checker.max_heartbeat * 3
+        + match scene.store {
+            StoreKind::Redlock if had_faults => QUARANTINE_DELAY,
+            store if store.has_fallback() && had_faults => FAILBACK_DELAY,
+            _ => SECOND,
+        }
+}

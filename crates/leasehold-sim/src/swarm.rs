@@ -1,0 +1,160 @@
+//! Swarm testing: gives a scene a random subset of the faults and options, and aims its faults.
+//!
+//! With everything enabled, one fault hides another: a holder that has crashed cannot be fooled by a
+//! late reply. A few kinds that occur several times reach deeper.
+
+use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
+use crate::random::Random;
+use crate::scene::{Host, Job, JobEnd, LockKind, Scene, StoreKind};
+use std::time::Duration;
+
+/// Leaves a quarter of the scenes as they are, so that some have all kinds, and some have no fault.
+pub(crate) fn specialize(mut scene: Scene) -> Scene {
+    let random = &mut Random(scene.seed.rotate_left(32) ^ 0x5a5a);
+    if random.percent(25) {
+        return scene;
+    }
+
+    choose_options(random, &mut scene);
+
+    let possible = possible_faults(&scene);
+    let enabled: Vec<_> = (0..random.between(1, 4)).map(|_| random.pick(&possible)).collect();
+
+    // Each fault of a disabled kind is replaced, so that no scene becomes milder.
+    let removed = scene.faults.extract_if(.., |fault| !enabled.contains(&fault.kind)).count();
+    for _ in 0..removed.max(random.between(1, 3) as usize) {
+        let kind = random.pick(&enabled);
+        add_aimed_fault(random, &mut scene, kind);
+    }
+
+    if random.percent(if has_detach(&scene) { 50 } else { 10 }) {
+        add_aimed_revocation(random, &mut scene);
+    }
+    if scene.store == StoreKind::Sentinel && random.percent(50) {
+        let length = scene.jobs[0].options.ttl * 4;
+        scene.faults.push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, length));
+    }
+    scene
+}
+
+/// Switches each feature on or off for all jobs, or leaves it as it is.
+fn choose_options(random: &mut Random, scene: &mut Scene) {
+    let features: [fn(&mut Job, bool); 6] = [
+        |job, is_on| job.options.min_hold = job.options.ttl / 2 * u32::from(is_on),
+        |job, is_on| job.options.lock_delay = job.options.ttl / 3 * u32::from(is_on),
+        |job, is_on| job.options.max_hold = is_on.then_some(job.options.ttl / 4),
+        |job, is_on| job.options.renews = !is_on,
+        |job, is_on| job.cancels = is_on && job.timeout.is_some_and(|it| !it.is_zero()),
+        |job, is_on| job.end = if is_on { JobEnd::Drop } else { JobEnd::Release },
+    ];
+
+    // The cooldowns of many jobs would make a scene very long.
+    let is_small = scene.jobs.len() < 12;
+    for switch in features {
+        if random.percent(25) {
+            let is_on = is_small && random.percent(35);
+            scene.jobs.iter_mut().for_each(|job| switch(job, is_on));
+        }
+    }
+
+    // The first job usually gets its lock, so its requests are there to be aimed at.
+    let first = scene.jobs.iter_mut().min_by_key(|job| job.start).expect("a scene has jobs");
+    let ttl = first.options.ttl;
+    let can_detach =
+        !matches!(first.kind, LockKind::Set | LockKind::Downgrade) && !scene.store.has_fallback();
+    if random.percent(50) {
+        first.work = first.work.max(ttl / 2 + random.up_to(ttl));
+    } else if can_detach && random.percent(30) {
+        first.end = JobEnd::Detach(random.up_to(ttl));
+    }
+}
+
+/// A kind that is listed twice is twice as likely.
+fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
+    use FaultKind::{Crash, DeadConnections, DelayReplies, DelayRequests, DeleteRecord, Duplicate};
+    use FaultKind::{Flush, ForgetScripts, LoseReplies, MigrateSlot, Partition, Pause};
+    use FaultKind::{PrimaryKilled, PrimaryVanishes, ReplicationLag, Restart, RestartEmpty};
+    use FaultKind::{SplitBrain, Throttle, Unavailable, Unreachable};
+
+    let migrates = scene.faults.iter().any(|fault| fault.kind == MigrateSlot);
+    let of_store: &[FaultKind] = match scene.store {
+        // A failover during a migration can lose keys that replicas have confirmed.
+        StoreKind::Cluster if migrates => &[MigrateSlot, MigrateSlot, ForgetScripts, Restart],
+        StoreKind::Sentinel | StoreKind::Cluster => {
+            &[PrimaryKilled, PrimaryVanishes, SplitBrain, SplitBrain, ReplicationLag, Restart]
+        }
+        StoreKind::Redis => &[Flush, ForgetScripts, RestartEmpty, DeleteRecord, DeadConnections],
+        StoreKind::Redlock => {
+            &[Unreachable, Unreachable, Flush, ForgetScripts, Restart, RestartEmpty]
+        }
+        StoreKind::RedisFallback => &[Unreachable, Unreachable, Restart, RestartEmpty],
+        StoreKind::Fallback => &[Unreachable, Unreachable, Unreachable, DeadConnections],
+        StoreKind::Database | StoreKind::Etcd => &[DeadConnections, DeleteRecord, Unavailable],
+        _ => &[DeleteRecord, Duplicate, Throttle, Unavailable],
+    };
+
+    let everywhere =
+        [LoseReplies, LoseReplies, DelayReplies, DelayRequests, Partition, Pause, Crash];
+    [&everywhere, of_store, of_store].concat()
+}
+
+fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
+    use FaultKind::{Crash, DeadConnections, DelayReplies, DelayRequests, DeleteRecord, Duplicate};
+    use FaultKind::{Flush, ForgetScripts, LoseReplies, Throttle, Unavailable, Unreachable};
+
+    let ttl = random.pick(&scene.jobs).options.ttl;
+    let lengths = [random.up_to(ttl / 10), ttl / 2 + random.up_to(ttl / 10), random.up_to(ttl * 2)];
+    let is_message_fault = matches!(
+        kind,
+        DelayReplies | DelayRequests | Duplicate | LoseReplies | Throttle | Unavailable
+    );
+    let length = match kind {
+        Crash | DeadConnections | DeleteRecord | Flush | ForgetScripts => Duration::ZERO,
+        _ if is_message_fault => scene.round_trip * random.pick(&[1, 1, 4]),
+        Unreachable if scene.store.has_fallback() => random.up_to(Duration::from_secs(120)),
+        _ => random.pick(&lengths),
+    };
+
+    let effect = if kind == Unreachable && scene.store == StoreKind::Redlock && random.percent(60) {
+        Effect::CutOffFromMajority(length)
+    } else {
+        Effect::Fault(kind, length)
+    };
+    let mut fault = aim(random, scene, effect);
+    if is_message_fault && random.percent(60) {
+        fault.delay = Duration::ZERO;
+    }
+
+    // The failover then loses the request's write.
+    if kind.is_failover() && random.percent(50) {
+        let effect = Effect::Fault(FaultKind::ReplicationLag, fault.delay);
+        scene.aimed_faults.push(AimedFault { delay: Duration::ZERO, effect, ..fault });
+    }
+    scene.aimed_faults.push(fault);
+}
+
+fn add_aimed_revocation(random: &mut Random, scene: &mut Scene) {
+    let mut fault = aim(random, scene, Effect::Revoke(scene.hosts.len()));
+    if has_detach(scene) {
+        fault = AimedFault { target: RequestKind::Detach, nth: 1, ..fault };
+    }
+
+    scene.add_host(Host { is_one_shot: true, ..Host::default() }, []);
+    scene.aimed_faults.push(fault);
+}
+
+fn aim(random: &mut Random, scene: &Scene, effect: Effect) -> AimedFault {
+    use RequestKind::{Confirmation, Detach, Grant, Release, Renewal, Withdrawal};
+
+    let rare = if has_detach(scene) { Detach } else { Withdrawal };
+    let target = random.pick(&[Grant, Grant, Confirmation, Renewal, Renewal, Release, rare]);
+    let nth = if target == rare { 1 } else { random.pick(&[1, 1, 1, 2, 2, 3, 4]) };
+
+    // Before the request arrives, while its reply is on the way, or in one of the next round trips.
+    let delays = [Duration::ZERO, scene.round_trip * 2 / 3, random.up_to(scene.round_trip * 4)];
+    AimedFault { target, nth, delay: random.pick(&delays), effect }
+}
+
+fn has_detach(scene: &Scene) -> bool {
+    scene.jobs.iter().any(|job| matches!(job.end, JobEnd::Detach(_)))
+}
