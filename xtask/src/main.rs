@@ -6,6 +6,7 @@ mod cross;
 mod dashboard;
 mod dist;
 mod docs;
+mod mutants;
 mod processes;
 mod python;
 mod sim;
@@ -36,6 +37,8 @@ enum Task {
     Chaos(chaos::ChaosOptions),
     /// Plays random scenes in virtual time, and checks the guarantees.
     Sim(sim::SimOptions),
+    /// Breaks the Lua scripts in one place at a time, and expects the simulator or a test to fail.
+    Mutants(mutants::MutantOptions),
     /// Checks style and architecture: names every line that breaks a rule.
     Tidy,
     /// Checks the style and the types of the Python files.
@@ -61,6 +64,7 @@ fn main() -> ExitCode {
         Task::Bench(options) => bench::run(&root, &options),
         Task::Chaos(options) => chaos::run(&root, &options),
         Task::Sim(options) => sim::run(&root, &options),
+        Task::Mutants(options) => mutants::run(&root, &options),
         Task::Tidy => tidy::run(&root),
         Task::Python => python::lint(&root),
         Task::Page => dashboard::check_types(&root),

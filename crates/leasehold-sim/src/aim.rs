@@ -114,6 +114,20 @@ fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> 
             .filter(|other| *other != server)
             .map(|server| Fault { server, ..new_fault(FaultKind::Unreachable, length) })
             .collect(),
+        Effect::RollingPartition(length) => {
+            let first = new_fault(FaultKind::Unreachable, length);
+            let next = |last: &Fault| {
+                let server = (last.server + 1) % servers;
+                Some(Fault { server, from: last.until, until: last.until + length, ..first })
+            };
+            std::iter::successors(Some(first), next).take(servers).collect()
+        }
+        Effect::CutOffFromDatabase(length) => {
+            vec![Fault { server: 1, ..new_fault(FaultKind::Unreachable, length) }]
+        }
+        Effect::OnAllShards(kind, length) => {
+            (0..servers).map(|server| Fault { server, ..new_fault(kind, length) }).collect()
+        }
         Effect::Revoke(_) => Vec::new(),
     }
 }

@@ -55,6 +55,8 @@ pub enum Control {
     EarlyExpiry,
     /// A job does not run its work under the guard.
     UncancelledWork,
+    /// A release is reported as done without asking the store.
+    FakedRelease,
 }
 
 impl Control {
@@ -80,6 +82,7 @@ impl Control {
             Control::RevivedLease => &[Guarantee::ExpiryIsFinal],
             Control::ShortLease => &[Guarantee::HolderSurvivesOutage],
             Control::EarlyExpiry => &[Guarantee::StoreKeepsLease],
+            Control::FakedRelease => &[Guarantee::NothingLeftBehind],
             Control::UncancelledWork => &[Guarantee::WorkIsCancelled],
         }
     }
@@ -180,7 +183,8 @@ impl Engine for BuggyEngine {
             (Control::IgnoredMinHold, Operation::Release(ReleaseMode::Own { .. })) => {
                 request.operation = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
             }
-            (Control::IgnoredRevocation, Operation::Release(ReleaseMode::Revoke)) => {
+            (Control::IgnoredRevocation, Operation::Release(ReleaseMode::Revoke))
+            | (Control::FakedRelease, Operation::Release(_)) => {
                 return Some(Reply::Release(Ok(ReleaseReply::Released)));
             }
             (Control::ReleaseWithoutOwnerCheck, Operation::Release(_)) => {

@@ -125,7 +125,7 @@ pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>, network:
 ///
 /// # Panics
 /// If tasks keep waking each other while no time passes.
-pub(crate) fn run(limit: Duration, is_done: impl Fn() -> bool) {
+pub(crate) fn run(limit: Duration, mut is_done: impl FnMut() -> bool) {
     let mut polls = 0;
     while !is_done() {
         let mut ready = READY.take();

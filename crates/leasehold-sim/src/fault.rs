@@ -9,7 +9,8 @@ pub struct Fault {
     pub kind: FaultKind,
     /// The index of the affected host; `None` for all.
     pub host: Option<usize>,
-    /// For a server fault, the index of the Redlock server or Cluster shard. Otherwise 0.
+    /// For a server fault, the index of the Redlock server or Cluster shard, or 1 for the
+    /// database of a fallback. Otherwise 0.
     pub server: usize,
     /// When the fault starts.
     pub from: Duration,
@@ -36,9 +37,9 @@ pub enum FaultKind {
     Unavailable,
     /// No message gets through.
     Partition,
-    /// No message gets through to one Redis server, or to the first store of a fallback.
+    /// No message gets through to one Redis server, or to one store of a fallback.
     Unreachable,
-    /// Open connections stop responding for good, without being closed. New ones work.
+    /// Open connections stop responding without being closed. New ones work.
     DeadConnections,
     /// The record of the first lock is deleted by hand.
     DeleteRecord,
@@ -105,6 +106,12 @@ pub enum Effect {
     Fault(FaultKind, Duration),
     /// For this long, the host reaches only one of Redlock's servers.
     CutOffFromMajority(Duration),
+    /// The host cannot reach each of Redlock's servers in turn, for this long each.
+    RollingPartition(Duration),
+    /// For this long, the host cannot reach the database of its fallback.
+    CutOffFromDatabase(Duration),
+    /// A fault of this length on all shards of a Cluster, as when a zone fails.
+    OnAllShards(FaultKind, Duration),
     /// The operator on this host force-releases the lock.
     Revoke(usize),
 }

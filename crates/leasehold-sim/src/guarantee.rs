@@ -54,6 +54,12 @@ pub enum Guarantee {
     HolderSurvivesOutage,
     /// A lock without a live holder is granted within the documented bound.
     LockIsFreeInTime,
+    /// A released or cancelled claim disappears from every server that its client reaches.
+    NothingLeftBehind,
+    /// A Redlock server does not vote for `max_ttl` after a restart or a flush.
+    Quarantine,
+    /// Locks move back from the fallback once the first store has recovered.
+    Failback,
     /// An acquire returns no error while the store is healthy.
     AcquireSucceeds,
     /// Every job finishes.

@@ -2,7 +2,7 @@
 
 use crate::executor::now;
 use crate::fault::Fault;
-use crate::guarantee::Violation;
+use crate::guarantee::{Guarantee, Violation};
 use crate::scene::{Intervention, Job, OperatorAction, Scene};
 use crate::waiting::WaitingTime;
 use crate::writes::Writes;
@@ -237,4 +237,13 @@ pub(crate) fn trace(host: usize, describe: impl FnOnce() -> String) {
 
 pub(crate) fn record_data_loss(cause: Fault, period: Range<Duration>) {
     with(|history| history.data_losses.push(DataLoss { cause, period }));
+}
+
+/// Records a violation that happens now. One that lasts is recorded once.
+pub(crate) fn report(guarantee: Guarantee, details: String) {
+    with(|history| {
+        if history.violations.iter().all(|it| it.details != details) {
+            history.violations.push(Violation { guarantee, at: now(), details });
+        }
+    });
 }

@@ -12,9 +12,10 @@ use crate::scene::{
 use crate::{calm, network, redis, stores};
 use futures_util::future::{Either, join_all, select};
 use leasehold::{Client, Durability, Error, Guard, Lock, Renewal};
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -231,7 +232,7 @@ impl JobTask {
         let watch_lease = async |guard: &Guard| {
             loop {
                 let changed = guard.changed();
-                safety::check_lease(self.index, &self.scene, guard);
+                safety::audit_holds(&self.scene, Some(self.index));
                 changed.await;
             }
         };
@@ -245,7 +246,7 @@ impl JobTask {
             [first, second] => first.run(second.run(work)).await.flatten(),
             _ => guards[0].run(work).await,
         };
-        guards.iter().for_each(|guard| safety::check_lease(self.index, &self.scene, guard));
+        safety::audit_holds(&self.scene, Some(self.index));
         safety::on_work_end(self.index, started, result.is_ok());
     }
 
@@ -309,6 +310,17 @@ impl JobTask {
     }
 
     async fn acquire_or_cancel(&self, client: &Client) -> Option<Result<Vec<Guard>, Error>> {
+        if self.job.cancels_when_woken {
+            let mut acquire = pin!(self.acquire(client, None));
+            let mut was_polled = false;
+
+            return poll_fn(|context| match std::mem::replace(&mut was_polled, true) {
+                false => acquire.as_mut().poll(context).map(Some),
+                true => Poll::Ready(None),
+            })
+            .await;
+        }
+
         let Some(timeout) = self.job.timeout.filter(|_| self.job.cancels) else {
             return Some(self.acquire(client, self.job.timeout).await);
         };
@@ -346,6 +358,16 @@ impl JobTask {
             LockKind::Write | LockKind::Downgrade => client.rw_lock(name)?.write(),
         };
         let lock = self.configure(lock);
+
+        // A service keeps its handles, and with them whatever the client has cached for them.
+        if !self.scene.hosts[self.job.host].is_one_shot && self.scene.has_calm_phase() {
+            let handle = lock.clone();
+            executor::spawn(None, async move {
+                let _handle = handle;
+                pending().await
+            });
+        }
+
         Ok(Vec::from_iter(match timeout {
             None => Some(lock.acquire().await?),
             Some(Duration::ZERO) => lock.try_acquire().await?,

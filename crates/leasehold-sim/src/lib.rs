@@ -44,6 +44,7 @@ pub use waiting::WaitingTime;
 pub use writes::Writes;
 
 use clap::ValueEnum;
+use leasehold_core::{ClaimId, Verb};
 use std::ops::Range;
 use std::panic::catch_unwind;
 use std::rc::Rc;
@@ -63,11 +64,8 @@ pub fn run_traced(scene: &Scene) -> History {
 }
 
 fn simulate(scene: &Scene, is_traced: bool) -> History {
-    let transport = executor::Transport {
-        send: network::send,
-        connect: redis::connect,
-        on_request: aim::on_request,
-    };
+    let transport =
+        executor::Transport { send: network::send, connect: redis::connect, on_request };
     executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock), transport);
     history::start(scene, is_traced);
     let result = catch_unwind(|| {
@@ -75,7 +73,7 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
         network::start(Rc::clone(&scene));
         redis::start(&scene);
         jobs::start(&scene);
-        executor::run(time_limit(&scene), || history::with(|history| history.unfinished == 0));
+        run_with_audits(&scene);
     });
     aim::disarm_all();
     let guards = check::safety::finish();
@@ -93,6 +91,27 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
     }
     history.violations.sort_by_key(|violation| violation.at);
     history
+}
+
+fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
+    aim::on_request(host, name, claim, verb);
+    check::audit::on_request(host, name, claim, verb);
+}
+
+fn run_with_audits(scene: &Scene) {
+    let ttls = scene.jobs.iter().map(|job| job.options.ttl);
+    let interval = ttls.min().unwrap_or_default() / 16;
+    let mut next_audit = Duration::ZERO;
+
+    check::audit::start();
+    executor::run(time_limit(scene), || {
+        if executor::now() >= next_audit {
+            next_audit = executor::now() + interval;
+            check::safety::audit_holds(scene, None);
+            check::audit::check_releases(scene);
+        }
+        history::with(|history| history.unfinished == 0)
+    });
 }
 
 /// Long enough to run all jobs sequentially, even if each of them leaves a lease behind.
@@ -114,9 +133,22 @@ pub struct Campaign {
     pub control: Option<Control>,
 }
 
+/// Which seeds a search leaves out.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct SearchOptions {
+    /// Plays only the scenes that use Redis.
+    #[arg(long)]
+    pub redis: bool,
+    /// Stops at the first failure, without shrinking its scene.
+    #[arg(long)]
+    pub fail_fast: bool,
+}
+
 /// What a range of seeds has shown.
 #[derive(Debug, Default)]
 pub struct SearchResult {
+    /// How many scenes were played.
+    pub scenes: u64,
     /// The failing seeds in order, with their first violations.
     pub failures: Vec<(u64, Violation)>,
     /// The sum over all scenes.
@@ -132,14 +164,28 @@ impl Campaign {
 
     /// Runs the seeds in parallel.
     pub fn search(self, seeds: Range<u64>) -> SearchResult {
+        self.search_with(seeds, SearchOptions::default())
+    }
+
+    /// Like [`Campaign::search`], but may leave seeds out.
+    pub fn search_with(self, seeds: Range<u64>, options: SearchOptions) -> SearchResult {
         let next = AtomicU64::new(seeds.start);
         let result = Mutex::new(SearchResult::default());
         let worker = || {
             let next_seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
             for seed in next_seeds.take_while(|seed| *seed < seeds.end) {
-                let history = run(&self.scene(seed));
+                let scene = self.scene(seed);
+                if options.redis && !scene.store.is_redis() {
+                    continue;
+                }
+
+                let history = run(&scene);
+                if options.fail_fast && !history.violations.is_empty() {
+                    next.store(seeds.end, Ordering::Relaxed);
+                }
 
                 let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
+                result.scenes += 1;
                 result.waiting += history.waiting;
                 result.failures.extend(history.violations.into_iter().next().map(|it| (seed, it)));
             }

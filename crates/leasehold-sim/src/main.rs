@@ -2,8 +2,8 @@
 
 use clap::{Parser, Subcommand};
 use leasehold_sim::{
-    Campaign, Control, CrowdFigures, Scene, SearchResult, Size, StoreKind, Timeline, run,
-    run_traced, shrink,
+    Campaign, Control, CrowdFigures, Scene, SearchOptions, SearchResult, Size, StoreKind, Timeline,
+    run, run_traced, shrink,
 };
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -33,6 +33,8 @@ struct Args {
     /// Gives every client a deliberate bug.
     #[arg(long, value_enum, value_name = "BUG")]
     control: Option<Control>,
+    #[command(flatten)]
+    search: SearchOptions,
     #[command(subcommand)]
     scene: Option<FixedScene>,
 }
@@ -93,8 +95,8 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
 
 fn search(campaign: Campaign, args: &Args) -> bool {
     let started = Instant::now();
-    let SearchResult { failures, waiting } =
-        campaign.search(args.from..args.from.saturating_add(args.seeds));
+    let SearchResult { scenes, failures, waiting } =
+        campaign.search_with(args.from..args.from.saturating_add(args.seeds), args.search);
     let elapsed = started.elapsed();
     for (seed, violation) in &failures {
         let scene = campaign.scene(*seed);
@@ -104,8 +106,8 @@ fn search(campaign: Campaign, args: &Args) -> bool {
             violation.guarantee, violation.details
         );
     }
-    println!("{} scenes in {elapsed:.1?}, {} failed; {waiting}", args.seeds, failures.len());
-    if let Some((seed, violation)) = failures.first() {
+    println!("{scenes} scenes in {elapsed:.1?}, {} failed; {waiting}", failures.len());
+    if let Some((seed, violation)) = failures.first().filter(|_| !args.search.fail_fast) {
         println!("\n{}", campaign.report(*seed, violation));
     }
     failures.is_empty()

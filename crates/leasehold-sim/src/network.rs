@@ -8,6 +8,7 @@ use crate::stores::{self, Store};
 use crate::writes::Writes;
 use leasehold::ClaimId;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
+use leasehold_core::access::AccessRecord;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -25,6 +26,9 @@ pub(crate) const MAX_DELAY: Duration = Duration::from_secs(12);
 /// How often TCP repeats an attempt to connect.
 pub(crate) const SYN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// After this time, TCP keepalive reports a connection whose other end has vanished.
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
 struct Network {
     scene: Rc<Scene>,
     store: Box<dyn Store>,
@@ -32,7 +36,10 @@ struct Network {
     last_arrivals: BTreeMap<u64, Duration>,
     /// The host of each connection pool.
     pool_hosts: BTreeMap<u64, usize>,
-    dead_pools: BTreeSet<u64>,
+    /// When keepalive replaces each dead connection.
+    dead_pools: BTreeMap<u64, Duration>,
+    /// The dead connections that have swallowed a request or a response.
+    noticed_pools: BTreeSet<u64>,
 }
 
 thread_local! {
@@ -46,7 +53,8 @@ pub(crate) fn start(scene: Rc<Scene>) {
         store,
         last_arrivals: BTreeMap::new(),
         pool_hosts: BTreeMap::new(),
-        dead_pools: BTreeSet::new(),
+        dead_pools: BTreeMap::new(),
+        noticed_pools: BTreeSet::new(),
     }));
 }
 
@@ -98,18 +106,29 @@ fn end_of_partition(route: Route) -> Option<Duration> {
     partitions.iter().filter(|fault| fault.affects(route.host)).map(|fault| fault.until).max()
 }
 
-/// Makes the open connections of the affected hosts drop everything from now on.
+/// Makes the open connections of the affected hosts drop everything.
 pub(crate) fn kill_connections(fault: Fault) {
     with(|network| {
         let affected = network.pool_hosts.iter().filter(|(_, host)| fault.affects(**host));
-        network.dead_pools.extend(affected.map(|(pool, _)| *pool));
+        network.dead_pools.extend(affected.map(|(pool, _)| (*pool, now() + KEEPALIVE_TIMEOUT)));
     });
 }
 
-async fn hang_if_dead(pool: u64) {
-    if with(|network| network.dead_pools.contains(&pool)) {
-        pending().await
+fn is_dead(pool: u64) -> bool {
+    with(|network| network.dead_pools.get(&pool).is_some_and(|end| now() < *end))
+}
+
+async fn hang_if_dead(host: usize, pool: u64) {
+    if !is_dead(pool) {
+        return;
     }
+
+    // A client cannot know of a dead connection before it uses it, so its recovery counts from then.
+    if with(|network| network.noticed_pools.insert(pool)) {
+        let fault = Fault::new(FaultKind::DeadConnections, now(), Duration::ZERO);
+        history::with(|history| history.faults.push(Fault { host: Some(host), ..fault }));
+    }
+    pending().await
 }
 
 pub(crate) fn delete_record(name: &str) {
@@ -141,13 +160,23 @@ pub(crate) fn lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     with(|network| network.store.lease_end(name, claim))
 }
 
+/// True if a lock's record names a claim, as a holder or as a waiter.
+pub(crate) fn has_claim(name: &str, claim: ClaimId) -> bool {
+    with(|network| network.store.record_text(name)).contains(&claim.to_string())
+}
+
+pub(crate) fn access_record() -> AccessRecord {
+    with(|network| network.store.access_record()).unwrap_or_default()
+}
+
 /// Sends a request. Once it is in flight, it is executed even if its sender gives up.
 pub(crate) fn send(
     host: usize,
     pool: u64,
     request: NetworkRequest,
 ) -> Boxed<io::Result<NetworkResponse>> {
-    let route = Route { host, server: (request.target == stores::FIRST_DATABASE_URL).then_some(0) };
+    let databases = [stores::FIRST_DATABASE_URL, stores::DATABASE_URL];
+    let route = Route { host, server: databases.iter().position(|url| *url == request.target) };
     Box::pin(async move {
         sleep(with(|network| network.handshake_time(pool))).await;
         history::count_request(host, &request.method);
@@ -156,7 +185,7 @@ pub(crate) fn send(
         let (sender, response) = oneshot::channel();
         executor::spawn(None, async move {
             sleep_until(arrival).await;
-            hang_if_dead(pool).await;
+            hang_if_dead(host, pool).await;
             if with(|network| !network.scene.store.is_http()) && is_partitioned(route) {
                 let outlasts = outlasts_partition(route, || sender.is_closed()).await;
                 // Only an attempt to connect succeeds then: later requests may have overtaken this one.
@@ -171,12 +200,21 @@ pub(crate) fn send(
             let arrival = committed + latency(route, FaultKind::DelayReplies);
             response.stream = response.stream.map(|stream| forward(route, pool, stream, arrival));
             sleep_until(arrival).await;
-            hang_if_dead(pool).await;
+            hang_if_dead(host, pool).await;
             let _ = sender.send(Ok(response));
         });
         match response.await {
             Ok(response) => response,
-            Err(_) if with_random(|random| random.percent(50)) => pending().await,
+            Err(_) if with_random(|random| random.percent(50)) => {
+                if !is_partitioned(route) {
+                    return pending().await;
+                }
+                // As for a database, TCP's first retransmission after the partition gets a response.
+                while is_partitioned(route) {
+                    sleep(SYN_INTERVAL).await;
+                }
+                Err(io::ErrorKind::ConnectionReset.into())
+            }
             Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
         }
     })
@@ -204,7 +242,10 @@ fn forward(
     let (sender, receiver) = unbounded_channel();
     executor::spawn(None, async move {
         while let Some(message) = messages.recv().await.filter(|_| !sender.is_closed()) {
-            hang_if_dead(pool).await;
+            if is_dead(pool) {
+                continue;
+            }
+
             let copies = notification_copies(route);
             // Half of the losses break the connection, and the others go unnoticed.
             if copies == 0 && with_random(|random| random.percent(50)) {

@@ -20,6 +20,8 @@ pub struct Scene {
     pub handshake_rtts: u32,
     /// How many permits the semaphores have.
     pub permits: u32,
+    /// The end of each Redis server's run ID. The IDs decide where Redlock keeps a lock's queue.
+    pub run_id_suffix: String,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
     /// The jobs, each of which runs in its own task.
@@ -91,6 +93,8 @@ pub struct Job {
     pub timeout: Option<Duration>,
     /// True if the job enforces its timeout by dropping the future of a blocking acquire.
     pub cancels: bool,
+    /// True if the job drops a blocking acquire as soon as that is woken, as `select!` can.
+    pub cancels_when_woken: bool,
     /// How long the job works under the lock.
     pub work: Duration,
     /// What the job does after its work.
@@ -208,6 +212,7 @@ impl Scene {
             hosts,
             jobs,
             faults,
+            run_id_suffix: String::new(),
             aimed_faults: Vec::new(),
             interventions,
             control,
@@ -317,6 +322,7 @@ impl Job {
             kind,
             timeout: None,
             cancels: false,
+            cancels_when_woken: false,
             work,
             end,
             options,

@@ -2,10 +2,16 @@
 
 use super::{Breach, Checker, SECOND};
 use crate::fault::FaultKind;
-use crate::history::{DataLoss, HoldRecord};
+use crate::history::{self, DataLoss, HoldRecord};
 use crate::redis;
-use crate::scene::{LockKind, StoreKind, lock_name};
+use crate::scene::{LockKind, Scene, StoreKind, lock_name};
 use std::time::Duration;
+
+/// True if a data loss excuses a job's violation. A durable lock must survive it.
+pub(super) fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) -> bool {
+    !scene.jobs[job].options.is_durable
+        && history::with(|it| !it.data_losses.is_empty() && excuse(&Checker::new(scene, it)))
+}
 
 impl Checker<'_> {
     /// True if the store may have lost a hold, or its cooldown, by `at`.

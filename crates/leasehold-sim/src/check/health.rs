@@ -152,8 +152,8 @@ impl Checker<'_> {
         let delay = match fault.kind {
             FaultKind::DelayReplies | FaultKind::DelayRequests => MAX_DELAY,
             FaultKind::PrimaryVanishes => SLOT_REFRESH_INTERVAL,
-            // A client has up to three connections to a database, and tries them in turn.
-            FaultKind::DeadConnections => REQUEST_TIMEOUT * 2,
+            // After a timeout, a client tests the connection before it replaces it.
+            FaultKind::DeadConnections => REQUEST_TIMEOUT,
             _ => Duration::ZERO,
         };
         fault.until + (delay + self.retry_time()).min(MAX_MESSAGE_DELAY)

@@ -1,5 +1,6 @@
 //! Checks a run against the guarantees in `docs/reference/guarantees.md`.
 
+pub(crate) mod audit;
 mod data_loss;
 mod excuses;
 mod health;
@@ -122,7 +123,9 @@ impl Checker<'_> {
 
     /// The number of jobs that can compete with each other.
     fn job_count(&self) -> usize {
-        self.scene.jobs.iter().filter(|job| job.phase != Phase::Recovery).count()
+        let jobs = self.scene.jobs.iter().filter(|job| job.phase != Phase::Recovery);
+        let users = |lock| jobs.clone().filter(|job| job.uses(lock)).count();
+        users(0).max(users(1))
     }
 
     fn attempt(&self, hold: &HoldRecord) -> &Attempt {

@@ -4,6 +4,7 @@ use super::health::{FAILBACK_DELAY, QUARANTINE_DELAY, is_too_slow_for};
 use super::{Checker, SECOND};
 use crate::fault::{Fault, FaultKind};
 use crate::history::History;
+use crate::network::KEEPALIVE_TIMEOUT;
 use crate::scene::{Job, Phase, Scene, StoreKind};
 use std::ops::Range;
 use std::time::Duration;
@@ -80,7 +81,10 @@ fn first_calm_job(scene: &Scene) -> usize {
 /// When the last delayed message has arrived, and all clients have reconnected.
 pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
     let checker = Checker::new(scene, history);
-    let ends = checker.faults().map(|fault| checker.end_of_messages(fault));
+    let ends = checker.faults().map(|fault| match fault.kind {
+        FaultKind::DeadConnections => checker.end_of_messages(fault) + KEEPALIVE_TIMEOUT,
+        _ => checker.end_of_messages(fault),
+    });
 
     ends.chain(history.fast_since.map(|at| at + checker.slack())).max().unwrap_or_default()
 }

@@ -1,11 +1,11 @@
 //! Safety checks, which compare each grant with the current guards and apply under every fault.
 
-use super::{Checker, Guarantee, Violation};
+use super::data_loss::is_excused;
+use super::{Guarantee, audit};
 use crate::executor::{self, now};
-use crate::history::{self, HoldRecord};
+use crate::history::{self, HoldRecord, report};
 use crate::scene::{LOCK_NAMES, LockKind, Scene, StoreKind, lock_index};
-use crate::{network, redis};
-use leasehold::{ClaimId, Guard, Instant};
+use leasehold::{Guard, Instant};
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -52,7 +52,8 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     let record =
         HoldRecord { job, lock, claim, token, requested, granted, deadline, detached: None };
     history::with(|history| history.holds.push(record));
-    check_lease(job, scene, guard);
+    audit::check_lease(scene, &record);
+    audit::check_token_is_counted(scene, &record);
     check_token(scene, PastGrant { record, is_exclusive: kind.is_exclusive() });
     HOLDS.with_borrow_mut(|holds| {
         let guard = Some(guard.clone());
@@ -80,48 +81,19 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     });
 }
 
-/// Compares a guard's deadline with the lease in the store, if the store has a clock.
-pub(crate) fn check_lease(job: usize, scene: &Scene, guard: &Guard) {
-    if !scene.store.has_clock() || guard.remaining().is_zero() {
-        return;
-    }
+/// Compares the holds of a job, or of all jobs, with what the store has.
+pub(crate) fn audit_holds(scene: &Scene, job: Option<usize>) {
+    HOLDS.with_borrow(|holds| {
+        for hold in holds.iter().filter(|hold| job.is_none_or(|job| job == hold.record.job)) {
+            let record = HoldRecord { deadline: hold.deadline(), ..hold.record };
 
-    let name = guard.resource().as_str();
-    let claim = guard.claim();
-    let deadline = executor::to_true_time(scene.jobs[job].host, guard.deadline());
-    let describe = |place, end: Option<Duration>| {
-        format!("#{job} holds until {deadline:.3?}, and its lease {place} ends at {end:.3?}")
-    };
-
-    if scene.jobs[job].options.is_durable {
-        let end = redis::replicated_lease_end(name, claim);
-        if end < Some(deadline) {
-            report(Guarantee::Durability, describe("on the replicas", end));
+            if hold.is_held() {
+                audit::check_lease(scene, &record);
+            } else if !hold.is_notified() {
+                audit::check_lock_delay(scene, &record);
+            }
         }
-    }
-
-    let is_erased = |checker: &Checker| {
-        let mut job_holds =
-            checker.history.holds.iter().filter(|it| (it.job, it.claim) == (job, claim));
-        job_holds.any(|hold| checker.may_be_erased(hold, now()))
-    };
-    let end = stored_lease_end(scene.store, name, claim);
-    if end < Some(deadline) && !is_excused(scene, job, is_erased) {
-        report(Guarantee::StoreKeepsLease, describe("in the store", end));
-    }
-}
-
-/// Returns `None` if the store does not have the claim at all.
-fn stored_lease_end(store: StoreKind, name: &str, claim: ClaimId) -> Option<Duration> {
-    let prefix = if store.has_fallback() { "fallback:" } else { "" };
-    let on_redis = redis::lease_ends(&format!("{prefix}{name}"), claim);
-
-    if store == StoreKind::Redlock {
-        // A server that has lost its data does not vote, which protects the hold just as well.
-        let quarantined = std::iter::repeat_n(Duration::MAX, redis::flushed_server_count());
-        return quarantined.chain(on_redis).nth(redis::shard_count(store) / 2);
-    }
-    on_redis.first().copied().max(network::lease_end(name, claim))
+    });
 }
 
 /// Checks the result of `Guard::run`.
@@ -186,9 +158,13 @@ impl OpenHold {
         history::with(|history| history.attempts[self.record.job].loss.is_some())
     }
 
+    fn deadline(&self) -> Duration {
+        let of_guard = |guard: &Guard| executor::to_true_time(self.host, guard.deadline());
+        self.guard.as_ref().map_or(self.record.deadline, of_guard)
+    }
+
     fn record_deadline(&self) {
-        let Some(guard) = &self.guard else { return };
-        let deadline = executor::to_true_time(self.host, guard.deadline());
+        let deadline = self.deadline();
         history::with(|history| {
             let is_this_hold =
                 |it: &&mut HoldRecord| (it.job, it.lock) == (self.record.job, self.record.lock);
@@ -196,12 +172,6 @@ impl OpenHold {
             records.for_each(|it| it.deadline = deadline.max(it.granted));
         });
     }
-}
-
-/// True if a data loss excuses a job's violation. A durable lock must survive it.
-fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) -> bool {
-    !scene.jobs[job].options.is_durable
-        && history::with(|it| !it.data_losses.is_empty() && excuse(&Checker::new(scene, it)))
 }
 
 fn check_token(scene: &Scene, grant: PastGrant) {
@@ -225,8 +195,4 @@ fn check_token(scene: &Scene, grant: PastGrant) {
         }
         grants.push(grant);
     });
-}
-
-fn report(guarantee: Guarantee, details: String) {
-    history::with(|history| history.violations.push(Violation { guarantee, at: now(), details }));
 }

@@ -3,8 +3,10 @@
 use super::keyspace::{is_write, keys};
 use super::resp::{Resp, bulk, error, ok};
 use super::{Deployment, ServerId, scripts, wall_clock};
+use crate::executor::now;
 use crate::fault::FaultKind;
-use crate::network;
+use crate::guarantee::Guarantee;
+use crate::{history, network};
 
 impl Deployment {
     pub(super) fn execute(&mut self, session: u64, args: &[String]) -> Resp {
@@ -51,11 +53,12 @@ impl Deployment {
             }
             (["ROLE"], _) => Resp::List(vec![bulk(role)]),
             (["INFO", ..], _) => bulk(format_args!(
-                "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}\r\nmaxmemory:0\r\n\
+                "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}{}\r\nmaxmemory:0\r\n\
                  maxmemory_policy:noeviction\r\nconnected_slaves:{}\r\n",
                 id.shard,
                 id.index,
                 server.restarts,
+                self.run_id_suffix,
                 self.shards[id.shard].replica_count(id.index)
             )),
             (["COMMAND", "INFO", names @ ..], _) => {
@@ -103,6 +106,8 @@ impl Deployment {
         {
             return Resp::Int(self.publish(Some(call.server), channel, message));
         }
+        self.check_vote(call.server, args);
+
         let server = self.server_mut(call.server);
         if is_write(&args[0]) {
             if !server.accepts_writes {
@@ -111,6 +116,22 @@ impl Deployment {
             call.written_keys.extend_from_slice(keys(args));
         }
         server.keys.execute(args, wall_clock())
+    }
+
+    /// Reports a command that gives a lock to a claim on a Redlock server that must not vote.
+    fn check_vote(&mut self, id: ServerId, args: &[String]) {
+        let is_redlock = self.shards.len() > 1 && self.slots.is_none();
+        let has_lost_everything = self.flushed_shards.len() == self.shards.len();
+        let server = self.server_mut(id);
+        let is_vote = is_redlock
+            && args[0] == "SET"
+            && !args[1].contains('\u{1}')
+            && server.keys.get(&args[1], wall_clock()).is_none();
+
+        server.has_voted |= is_vote;
+        if is_vote && now() < server.quarantined_until && !has_lost_everything {
+            history::report(Guarantee::Quarantine, format!("server {} votes too early", id.shard));
+        }
     }
 
     /// Sends a write to the server's replicas, if it has any, and returns its offset.

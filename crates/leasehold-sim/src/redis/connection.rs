@@ -6,16 +6,13 @@ use super::{Deployment, ServerId, with};
 use crate::executor::{self, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::network::{self, Route, SYN_INTERVAL};
+use crate::network::{self, KEEPALIVE_TIMEOUT, Route, SYN_INTERVAL};
 use leasehold::simulation::Boxed;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-
-/// After this time, TCP keepalive reports a connection whose other end has vanished.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An arrival time and the bytes. An empty segment closes the connection.
 type Segment = (Duration, Vec<u8>);

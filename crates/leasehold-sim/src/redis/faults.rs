@@ -18,6 +18,10 @@ const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(1);
 
 /// Injects a fault, unless its server is already down or a failover would leave no replica.
 pub(crate) async fn inject(fault: Fault) {
+    if with(|redis| redis.shards.len()) <= fault.server {
+        return;
+    }
+
     let (id, is_running, has_replicas) = with(|redis| {
         let id = redis.primary(fault.server);
         let is_running = redis.server(id).state == ServerState::Running;
@@ -108,6 +112,7 @@ impl Deployment {
         let server = self.server_mut(id);
         (server.state, server.restarts) = (state, server.restarts + 1);
         server.scripts.clear();
+        server.start_quarantine();
     }
 
     /// Makes a former primary a replica. Sentinels also close its connections; a Cluster does not.
@@ -123,6 +128,7 @@ impl Deployment {
     /// Records a data loss only once all servers were flushed, since Redlock tolerates the rest.
     fn flush_keys(&mut self, id: ServerId, cause: Fault) {
         self.server_mut(id).keys = Keyspace::default();
+        self.server_mut(id).start_quarantine();
         self.flushed_shards.insert(id.shard);
         if self.flushed_shards.len() == self.shards.len() {
             history::record_data_loss(cause, now()..now());

@@ -55,6 +55,7 @@ struct Deployment {
     slots: Option<Slots>,
     /// True for Redis 8.4, which releases an uncontended lock without a script.
     has_delex: bool,
+    run_id_suffix: String,
     sessions: BTreeMap<u64, Session>,
     /// Encoded replies and messages, by session.
     unsent: BTreeMap<u64, Vec<u8>>,
@@ -77,6 +78,7 @@ pub(crate) fn start(scene: &Scene) {
         shards: (0..shard_count(scene.store)).map(|_| Shard::new(replicas)).collect(),
         slots: (scene.store == StoreKind::Cluster).then(Slots::default),
         has_delex: scene.seed % 2 == 1,
+        run_id_suffix: scene.run_id_suffix.clone(),
         ..Deployment::default()
     });
 }
@@ -105,11 +107,47 @@ pub(crate) fn delete_lock(name: &str) {
 pub(crate) fn lease_ends(name: &str, claim: ClaimId) -> Vec<Duration> {
     with(|redis| {
         let primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
-        let entries = primaries.filter_map(|server| server.keys.0.get(&lock_key(name)));
+        let entries = primaries.filter_map(|server| server.keys.get(&lock_key(name), wall_clock()));
 
         let mut ends: Vec<_> = entries.filter_map(|entry| lease_in_entry(entry, claim)).collect();
         ends.sort_by_key(|end| Reverse(*end));
         ends
+    })
+}
+
+/// How many primaries have a token counter, or a largest ballot, of at least `token`.
+pub(crate) fn servers_that_counted(token: u64) -> usize {
+    let counter = |entry: &Entry| match &entry.data {
+        Data::Text(text) => text.parse::<u64>().ok(),
+        Data::Hash(ballots) => ballots.get("largest")?.parse().ok(),
+        _ => None,
+    };
+
+    with(|redis| {
+        // Redlock's servers also have a counter, for the lock that is their queue.
+        let name = if redis.shards.len() > 1 { "ballots" } else { "token" };
+        let primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
+        let entries = primaries.flat_map(|it| &it.keys.0).filter(|(key, _)| key.ends_with(name));
+        entries.filter(|(_, entry)| counter(entry) >= Some(token)).count()
+    })
+}
+
+/// The shards whose primary has a claim in a lock or in a queue.
+pub(crate) fn servers_with_claim(claim: ClaimId) -> Vec<usize> {
+    let claim = claim.to_string();
+    let has_claim = |entry: &Entry| match &entry.data {
+        Data::Text(text) => text.contains(&claim),
+        Data::List(items) => items.contains(&claim),
+        Data::Hash(fields) => fields.contains_key(&claim),
+        Data::SortedSet(_) => false,
+    };
+
+    with(|redis| {
+        let is_on = |shard: &usize| {
+            let keys = &redis.server(redis.primary(*shard)).keys;
+            keys.0.keys().filter_map(|key| keys.get(key, wall_clock())).any(has_claim)
+        };
+        (0..redis.shards.len()).filter(is_on).collect()
     })
 }
 

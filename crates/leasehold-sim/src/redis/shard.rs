@@ -2,6 +2,7 @@
 
 use super::keyspace::{Entry, Keyspace};
 use crate::executor::now;
+use crate::stores::MAX_TTL;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -21,6 +22,10 @@ pub(super) struct Server {
     pub(super) keys: Keyspace,
     pub(super) scripts: BTreeSet<String>,
     pub(super) restarts: u32,
+    /// True once it has voted in Redlock.
+    pub(super) has_voted: bool,
+    /// Until then, it may have forgotten a vote that still counts.
+    pub(super) quarantined_until: Duration,
     pub(super) state: ServerState,
     /// A former primary accepts writes until it learns of the failover.
     pub(super) accepts_writes: bool,
@@ -40,6 +45,14 @@ pub(super) enum ServerState {
 struct ReplicatedWrite {
     arrival: Duration,
     entries: Vec<(String, Option<Entry>)>,
+}
+
+impl Server {
+    pub(super) fn start_quarantine(&mut self) {
+        if self.has_voted {
+            self.quarantined_until = now() + MAX_TTL;
+        }
+    }
 }
 
 impl Shard {

@@ -65,6 +65,11 @@ impl Store for Bucket {
         self.objects.retain(|url, _| url.rsplit('/').next() != Some(name));
     }
 
+    fn record_text(&self, name: &str) -> String {
+        let objects = self.objects.iter().filter(|(url, _)| url.rsplit('/').next() == Some(name));
+        objects.map(|(_, object)| String::from_utf8_lossy(&object.body)).collect()
+    }
+
     fn writes(&self) -> Writes {
         self.writes
     }

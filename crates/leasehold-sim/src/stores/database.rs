@@ -1,9 +1,10 @@
 //! Databases that execute the statements of the PostgreSQL store.
 
-use super::{Store, Subscriber, Writes, lease_in_record, ok, subscription};
+use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
 use crate::executor::{START_TIME, now};
-use leasehold::ClaimId;
 use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
+use leasehold::{ClaimId, Instant, ResourceName};
+use leasehold_core::access::AccessRecord;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
@@ -73,6 +74,16 @@ impl Store for Databases {
 
     fn delete_record(&mut self, name: &str) {
         self.by_url.values_mut().for_each(|database| drop(database.rows.remove(name)));
+    }
+
+    fn record_text(&self, name: &str) -> String {
+        self.by_url.values().filter_map(|it| Some(it.rows.get(name)?.text.as_str())).collect()
+    }
+
+    fn access_record(&self) -> Option<AccessRecord> {
+        let name = ResourceName::reserved("access");
+        let row = self.by_url.get(DATABASE_URL)?.rows.get(name.as_str())?;
+        AccessRecord::read(&row.text, Instant::from_nanos(row.time_base? * 1000)).ok()
     }
 
     fn writes(&self) -> Writes {

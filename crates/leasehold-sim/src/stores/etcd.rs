@@ -68,6 +68,11 @@ impl Store for Etcd {
         self.revision += 1;
     }
 
+    fn record_text(&self, name: &str) -> String {
+        let records = self.keys.values().filter(|entry| record_name(&entry.key) == Some(name));
+        records.map(|entry| String::from_utf8_lossy(&entry.value)).collect()
+    }
+
     fn writes(&self) -> Writes {
         self.writes
     }

@@ -42,6 +42,10 @@ impl Store for ApiServer {
         }
     }
 
+    fn record_text(&self, name: &str) -> String {
+        self.leases.get(name).map(Value::to_string).unwrap_or_default()
+    }
+
     fn writes(&self) -> Writes {
         self.writes
     }

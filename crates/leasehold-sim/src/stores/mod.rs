@@ -11,6 +11,7 @@ use crate::writes::Writes;
 use chrono::{DateTime, Utc};
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
 use leasehold::{ClaimId, Instant};
+use leasehold_core::access::AccessRecord;
 use leasehold_core::table::Record;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -31,6 +32,14 @@ pub(crate) trait Store {
 
     /// Deletes a lock behind its clients' backs.
     fn delete_record(&mut self, name: &str);
+
+    /// Empty if the lock has no record.
+    fn record_text(&self, name: &str) -> String;
+
+    /// The record in which a fallback's database says which store is in use.
+    fn access_record(&self) -> Option<AccessRecord> {
+        None
+    }
 
     /// How long the response to the last request waits for its commit.
     fn response_delay(&self) -> Duration {

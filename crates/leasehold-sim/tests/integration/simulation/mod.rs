@@ -34,7 +34,7 @@ fn more_random_scenes_violate_no_guarantee() {
 }
 
 fn assert_seeds_pass(seeds: Range<u64>) {
-    let SearchResult { failures, waiting } = CAMPAIGN.search(seeds);
+    let SearchResult { failures, waiting, .. } = CAMPAIGN.search(seeds);
     println!("{waiting}");
 
     if let Some((seed, violation)) = failures.first() {

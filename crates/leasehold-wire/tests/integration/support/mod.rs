@@ -81,8 +81,14 @@ impl Connection {
     pub fn try_call(&mut self, call: &Call) -> Reply {
         let count = call.keys().len().to_string();
         let params = call.keys().iter().chain(call.args()).map(String::as_str);
-        let args: Vec<&str> =
-            ["EVAL", call.script.source, &count].into_iter().chain(params).collect();
+
+        // `cargo xtask mutants` sets these.
+        let source = match ["LEASEHOLD_LUA_ORIGINAL", "LEASEHOLD_LUA_MUTANT"].map(std::env::var) {
+            [Ok(original), Ok(mutant)] => call.script.source.replace(&original, &mutant),
+            _ => call.script.source.to_owned(),
+        };
+
+        let args: Vec<&str> = ["EVAL", &source, &count].into_iter().chain(params).collect();
         self.send(&args)
     }
 

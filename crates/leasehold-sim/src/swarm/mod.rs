@@ -3,19 +3,22 @@
 //! With everything enabled, one fault hides another: a holder that has crashed cannot be fooled by a
 //! late reply. A few kinds that occur several times reach deeper.
 
+mod workloads;
+
 use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
 use crate::random::Random;
-use crate::scene::{Host, Job, JobEnd, LockKind, Scene, StoreKind};
+use crate::scene::{Host, JobEnd, Scene, StoreKind};
 use std::time::Duration;
 
 /// Leaves a quarter of the scenes as they are, so that some have all kinds, and some have no fault.
 pub(crate) fn specialize(mut scene: Scene) -> Scene {
     let random = &mut Random(scene.seed.rotate_left(32) ^ 0x5a5a);
+    scene.run_id_suffix = format!("{:x}", scene.seed);
     if random.percent(25) {
         return scene;
     }
 
-    choose_options(random, &mut scene);
+    workloads::specialize(random, &mut scene);
 
     let possible = possible_faults(&scene);
     let enabled: Vec<_> = (0..random.between(1, 4)).map(|_| random.pick(&possible)).collect();
@@ -35,38 +38,6 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
         scene.faults.push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, length));
     }
     scene
-}
-
-/// Switches each feature on or off for all jobs, or leaves it as it is.
-fn choose_options(random: &mut Random, scene: &mut Scene) {
-    let features: [fn(&mut Job, bool); 6] = [
-        |job, is_on| job.options.min_hold = job.options.ttl / 2 * u32::from(is_on),
-        |job, is_on| job.options.lock_delay = job.options.ttl / 3 * u32::from(is_on),
-        |job, is_on| job.options.max_hold = is_on.then_some(job.options.ttl / 4),
-        |job, is_on| job.options.renews = !is_on,
-        |job, is_on| job.cancels = is_on && job.timeout.is_some_and(|it| !it.is_zero()),
-        |job, is_on| job.end = if is_on { JobEnd::Drop } else { JobEnd::Release },
-    ];
-
-    // The cooldowns of many jobs would make a scene very long.
-    let is_small = scene.jobs.len() < 12;
-    for switch in features {
-        if random.percent(25) {
-            let is_on = is_small && random.percent(35);
-            scene.jobs.iter_mut().for_each(|job| switch(job, is_on));
-        }
-    }
-
-    // The first job usually gets its lock, so its requests are there to be aimed at.
-    let first = scene.jobs.iter_mut().min_by_key(|job| job.start).expect("a scene has jobs");
-    let ttl = first.options.ttl;
-    let can_detach =
-        !matches!(first.kind, LockKind::Set | LockKind::Downgrade) && !scene.store.has_fallback();
-    if random.percent(50) {
-        first.work = first.work.max(ttl / 2 + random.up_to(ttl));
-    } else if can_detach && random.percent(30) {
-        first.end = JobEnd::Detach(random.up_to(ttl));
-    }
 }
 
 /// A kind that is listed twice is twice as likely.
@@ -115,19 +86,27 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
         _ => random.pick(&lengths),
     };
 
-    let effect = if kind == Unreachable && scene.store == StoreKind::Redlock && random.percent(60) {
-        Effect::CutOffFromMajority(length)
-    } else {
-        Effect::Fault(kind, length)
+    let on_servers = random.pick(&[Effect::Fault, Effect::OnAllShards]);
+    let plain = Effect::Fault(kind, length);
+    let effect = match (kind, scene.store) {
+        (Unreachable, StoreKind::Redlock) => {
+            let rolling = Effect::RollingPartition(length / 2);
+            random.pick(&[plain, Effect::CutOffFromMajority(length), rolling, rolling])
+        }
+        (Unreachable, _) => random.pick(&[plain, plain, Effect::CutOffFromDatabase(length)]),
+        _ if kind.is_failover() => on_servers(kind, length),
+        _ => plain,
     };
+
     let mut fault = aim(random, scene, effect);
     if is_message_fault && random.percent(60) {
         fault.delay = Duration::ZERO;
     }
 
-    // The failover then loses the request's write.
-    if kind.is_failover() && random.percent(50) {
-        let effect = Effect::Fault(FaultKind::ReplicationLag, fault.delay);
+    // The failover then loses the request's write, or all writes for a while.
+    if kind.is_failover() && random.percent(70) {
+        fault.delay = random.pick(&[fault.delay, ttl / 4]);
+        let effect = on_servers(FaultKind::ReplicationLag, fault.delay);
         scene.aimed_faults.push(AimedFault { delay: Duration::ZERO, effect, ..fault });
     }
     scene.aimed_faults.push(fault);

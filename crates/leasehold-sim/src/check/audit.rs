@@ -1,0 +1,180 @@
+//! Compares what clients believe with what the store has.
+//!
+//! A wrong lease becomes two holders only if a rival arrives at the right moment. Looking into the
+//! store finds it in every scene.
+
+use super::data_loss::is_excused;
+use super::{Checker, Guarantee, has_time_for_conflicts};
+use crate::executor::{START_TIME, now};
+use crate::fault::{Fault, FaultKind};
+use crate::history::{self, HoldRecord, report};
+use crate::scene::{Phase, Scene, StoreKind, lock_name};
+use crate::{network, redis};
+use leasehold_core::access::{AccessOperation, AccessRequest, WhichStore};
+use leasehold_core::{ClaimId, Instant, Verb};
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// A claim that its client has started to release, and that has no right to a cooldown.
+struct Release {
+    host: usize,
+    name: String,
+    claim: ClaimId,
+    sent: Duration,
+}
+
+thread_local! {
+    static RELEASES: RefCell<Vec<Release>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(crate) fn start() {
+    drop(RELEASES.take());
+}
+
+pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
+    let Verb::Release { keep } = verb else { return };
+    let was_used = || history::with(|history| history.holds.iter().any(|it| it.claim == claim));
+
+    if keep.is_zero() || !was_used() {
+        let release = Release { host, name: name.to_owned(), claim, sent: now() };
+        RELEASES.with_borrow_mut(|releases| releases.push(release));
+    }
+}
+
+/// Checks a hold whose guard reports it as held.
+pub(super) fn check_lease(scene: &Scene, hold: &HoldRecord) {
+    let HoldRecord { job, claim, deadline, .. } = *hold;
+    let describe = |place, end: Option<Duration>| {
+        format!("#{job} holds until {deadline:.3?}, and its lease {place} ends at {end:.3?}")
+    };
+
+    if scene.jobs[job].options.is_durable {
+        let end = redis::replicated_lease_end(&lock_name(hold.lock), claim);
+        if end < Some(deadline) {
+            report(Guarantee::Durability, describe("on the replicas", end));
+        }
+    }
+
+    let end = stored_lease_end(scene.store, hold);
+    if end < Some(deadline) && !is_excused(scene, job, |it| it.may_be_erased(hold, now())) {
+        report(Guarantee::StoreKeepsLease, describe("in the store", end));
+    }
+
+    if scene.store.has_fallback() {
+        check_access_lease(scene, hold);
+    }
+}
+
+/// Checks a new hold. Redis would issue a token again that it has not counted.
+pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
+    let required = match scene.store {
+        StoreKind::Redlock => redis::shard_count(scene.store) / 2 + 1,
+        StoreKind::Redis | StoreKind::Sentinel => 1,
+        _ => return,
+    };
+
+    let servers = redis::servers_that_counted(hold.token.counter()) + redis::flushed_server_count();
+    if servers < required && !is_excused(scene, hold.job, |it| it.may_be_erased(hold, now())) {
+        report(Guarantee::TokensRise, format!("#{} has a token beyond the counter", hold.job));
+    }
+}
+
+/// Checks a hold that has expired, and whose holder may still be working.
+pub(super) fn check_lock_delay(scene: &Scene, hold: &HoldRecord) {
+    let end = hold.deadline + scene.jobs[hold.job].options.lock_delay.mul_f64(0.99);
+    let is_erased = |checker: &Checker| checker.may_be_erased(hold, now());
+
+    if now() < end
+        && stored_lease_end(scene.store, hold).is_none()
+        && !is_excused(scene, hold.job, is_erased)
+    {
+        report(
+            Guarantee::LockDelay,
+            format!("the store has dropped #{} before {end:.3?}", hold.job),
+        );
+    }
+}
+
+/// Returns `None` if the store does not have the claim at all.
+fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
+    let name = lock_name(hold.lock);
+    if !store.has_clock() {
+        return network::has_claim(&name, hold.claim).then_some(Duration::MAX);
+    }
+
+    let prefix = if store.has_fallback() { "fallback:" } else { "" };
+    let on_redis = redis::lease_ends(&format!("{prefix}{name}"), hold.claim);
+
+    if store == StoreKind::Redlock {
+        // A server that has lost its data does not vote, which protects the hold just as well.
+        let quarantined = std::iter::repeat_n(Duration::MAX, redis::flushed_server_count());
+        return quarantined.chain(on_redis).nth(redis::shard_count(store) / 2);
+    }
+    on_redis.first().copied().max(network::lease_end(&name, hold.claim))
+}
+
+/// The fallback can switch stores as soon as the last access lease is over.
+fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
+    let mut record = network::access_record();
+    let deadline = Instant::from_nanos(0) + START_TIME + hold.deadline;
+
+    // A reply counts the leases of all clients but the one that asks.
+    let [own, stranger] = [hold.claim.client(), u64::MAX].map(|client| {
+        let look = AccessRequest {
+            client,
+            number: 0,
+            first: "".into(),
+            wish: AccessOperation::Look,
+            span: Duration::ZERO,
+            history: "".into(),
+        };
+        record.apply(deadline, &look)
+    });
+
+    let job = hold.job;
+    if own.others == stranger.others || own.epoch != hold.token.epoch() {
+        report(Guarantee::StoreKeepsLease, format!("#{job} outlasts its client's access lease"));
+    }
+    if scene.jobs[job].phase == Phase::Calm && own.store == WhichStore::Second {
+        report(Guarantee::Failback, format!("#{job} still gets its lock from the fallback"));
+    }
+}
+
+/// Checks the releases that have had the time to arrive.
+pub(crate) fn check_releases(scene: &Scene) {
+    let mut releases = RELEASES.take();
+    if releases.is_empty() || !has_time_for_conflicts(scene) {
+        return;
+    }
+
+    let leftovers: Vec<_> = history::with(|history| {
+        let checker = Checker::new(scene, history);
+        let due =
+            releases.extract_if(.., |it| it.sent + checker.max_heartbeat + checker.slack() < now());
+        due.filter(|release| checker.has_left_claim_behind(release)).collect()
+    });
+    RELEASES.set(releases);
+
+    for Release { host, name, sent, .. } in leftovers {
+        let details = format!("client {host} released {name} at {sent:.3?}, and its claim is left");
+        report(Guarantee::NothingLeftBehind, details);
+    }
+}
+
+impl Checker<'_> {
+    fn has_left_claim_behind(&self, release: &Release) -> bool {
+        let Release { host, claim, sent, .. } = *release;
+        let mut servers = redis::servers_with_claim(claim);
+        servers.extend(network::has_claim(&release.name, claim).then_some(0));
+
+        let is_reachable = |server: &usize| {
+            let is_elsewhere = |fault: &Fault| {
+                self.scene.store == StoreKind::Redlock
+                    && (fault.kind.is_in_store() || fault.kind == FaultKind::Unreachable)
+                    && fault.server != *server
+            };
+            self.delivery_faults(host, sent..now()).all(is_elsewhere)
+        };
+        self.history.crashes[host].is_none() && servers.iter().any(is_reachable)
+    }
+}

@@ -1,0 +1,139 @@
+//! The options and habits that a scene's clients may have.
+
+use crate::random::Random;
+use crate::scene::{Job, JobEnd, LockKind, LockOptions, Scene};
+use std::time::Duration;
+
+pub(super) fn specialize(random: &mut Random, scene: &mut Scene) {
+    choose_options(random, scene);
+
+    let habits: [(u64, fn(&mut Random, &mut Scene)); 4] = [
+        (45, add_second_lock),
+        (25, add_cancellations),
+        (15, add_changing_options),
+        (10, abandon_without_waiters),
+    ];
+    for (percent, add) in habits {
+        if random.percent(percent) {
+            add(random, scene);
+        }
+    }
+}
+
+/// Switches each feature on or off for all jobs, or leaves it as it is.
+fn choose_options(random: &mut Random, scene: &mut Scene) {
+    let features: [fn(&mut Job, bool); 6] = [
+        |job, is_on| job.options.min_hold = job.options.ttl / 2 * u32::from(is_on),
+        |job, is_on| job.options.lock_delay = job.options.ttl / 3 * u32::from(is_on),
+        |job, is_on| job.options.max_hold = is_on.then_some(job.options.ttl / 4),
+        |job, is_on| job.options.renews = !is_on,
+        |job, is_on| job.cancels = is_on && job.timeout.is_some_and(|it| !it.is_zero()),
+        |job, is_on| job.end = if is_on { JobEnd::Drop } else { JobEnd::Release },
+    ];
+
+    // The cooldowns of many jobs would make a scene very long.
+    let is_small = scene.jobs.len() < 12;
+    for switch in features {
+        if random.percent(25) {
+            let is_on = is_small && random.percent(35);
+            scene.jobs.iter_mut().for_each(|job| switch(job, is_on));
+        }
+    }
+
+    if scene.store.has_replicas() && random.percent(30) {
+        scene.jobs.iter_mut().for_each(|job| job.options.is_durable = true);
+    }
+
+    // The first job usually gets its lock, so its requests are there to be aimed at.
+    let first = first_job(&mut scene.jobs);
+    let ttl = first.options.ttl;
+    let can_detach =
+        !matches!(first.kind, LockKind::Set | LockKind::Downgrade) && !scene.store.has_fallback();
+    if random.percent(50) {
+        first.work = first.work.max(ttl / 2 + random.up_to(ttl));
+    } else if can_detach && random.percent(30) {
+        first.end = JobEnd::Detach(random.up_to(ttl));
+    }
+}
+
+/// The first holder's client also takes another lock again and again.
+fn add_second_lock(random: &mut Random, scene: &mut Scene) {
+    let first = *first_job(&mut scene.jobs);
+    let job = Job { lock: 1 - first.lock, ..short_job(scene, first) };
+    let period = first.options.ttl / random.pick(&[4, 8]);
+
+    let job = Job { timeout: Some(period), ..job };
+    scene.jobs.extend((0..10).map(|number| Job { start: job.start + period * number, ..job }));
+}
+
+/// A connected client gives up acquires in their first round trips, or just as they succeed.
+fn add_cancellations(random: &mut Random, scene: &mut Scene) {
+    let model = random.pick(&scene.jobs);
+    let job = Job { kind: random.pick(&[model.kind, LockKind::Mutex]), ..short_job(scene, model) };
+
+    let min_hold = random.pick(&[Duration::ZERO, model.options.ttl / 2]);
+    let options = LockOptions { min_hold, ..job.options };
+
+    for _ in 0..4 {
+        let job = Job { options, start: random.up_to(model.options.ttl * 2), ..job };
+        let timeout = Some(random.up_to(scene.round_trip * 2) + Duration::from_micros(1));
+
+        let early = Job { timeout, cancels: true, ..job };
+        scene.jobs.push(random.pick(&[early, early, Job { cancels_when_woken: true, ..job }]));
+    }
+}
+
+/// One client takes one mutex through handles that differ in a single option.
+fn add_changing_options(random: &mut Random, scene: &mut Scene) {
+    let model = random.pick(&scene.jobs);
+    let plain = short_job(scene, model);
+    let ttl = plain.options.ttl;
+
+    let options = random.pick(&[
+        LockOptions { min_hold: ttl / 2, ..plain.options },
+        LockOptions { lock_delay: ttl / 3, ..plain.options },
+        LockOptions { renews: false, ..plain.options },
+    ]);
+    let work = if options.renews { plain.work } else { ttl / 2 };
+
+    let changed = Job { start: plain.start + ttl / 8, options, work, ..plain };
+    scene.jobs.extend([plain, changed, Job { start: plain.start + ttl / 4, ..plain }]);
+}
+
+/// No queue keeps the record of a dead holder alive, while requests for another lock go on.
+fn abandon_without_waiters(_: &mut Random, scene: &mut Scene) {
+    for job in &mut scene.jobs {
+        *job = Job {
+            timeout: Some(Duration::ZERO),
+            cancels: false,
+            cancels_when_woken: false,
+            ..*job
+        };
+    }
+
+    let first = first_job(&mut scene.jobs);
+    first.end = JobEnd::Crash;
+    first.options.lock_delay = first.options.ttl;
+
+    let first = *first;
+    let job = Job { lock: 1 - first.lock, ..short_job(scene, first) };
+    let starts = (3..8).map(|number| first.start + first.work + first.options.ttl / 4 * number);
+    scene.add_host(scene.hosts[first.host], starts.map(|start| Job { start, ..job }));
+}
+
+/// Returns a brief hold of the model's lock as a mutex, and keeps the model's client connected.
+fn short_job(scene: &mut Scene, model: Job) -> Job {
+    scene.hosts[model.host].is_one_shot = false;
+
+    let LockOptions { ttl, is_durable, .. } = model.options;
+    Job {
+        host: model.host,
+        lock: model.lock,
+        options: LockOptions { ttl, is_durable, ..LockOptions::default() },
+        ..Job::new(LockKind::Mutex, model.start, Duration::from_millis(10))
+    }
+}
+
+fn first_job(jobs: &mut [Job]) -> &mut Job {
+    jobs.iter_mut().min_by_key(|job| job.start).expect("a scene has jobs")
+}

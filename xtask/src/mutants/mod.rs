@@ -1,0 +1,146 @@
+//! `cargo xtask mutants`: breaks the Lua scripts in one place at a time, and expects a test to fail.
+//!
+//! The tests take the mutant from two environment variables, so nothing is rebuilt.
+
+mod lua;
+
+use crate::{cargo, processes};
+use lua::Mutant;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+const SCRIPTS: &str = "crates/leasehold-wire/src/lua";
+
+/// Has a line `FILE: CHANGED LINE` for each equivalent mutant, below a comment with the reason.
+const EQUIVALENT: &str = "crates/leasehold-wire/equivalent-mutants.txt";
+
+/// The options of `cargo xtask mutants`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct MutantOptions {
+    /// Mutates only these scripts or lines, such as `claim.lua` or `claim.lua:17`.
+    places: Vec<String>,
+}
+
+/// A command that fails if it catches a mutant.
+struct Detector {
+    verdict: &'static str,
+    program: OsString,
+    arguments: &'static [&'static str],
+    /// A mutant that takes longer has an endless loop.
+    timeout: Duration,
+}
+
+/// Returns true if every mutant was caught, or is listed as equivalent.
+///
+/// # Errors
+/// Fails if the tests cannot be built, or fail without a mutant.
+pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
+    let detectors = prepare_detectors(root)?;
+    let equivalent = fs::read_to_string(root.join(EQUIVALENT))?;
+    let mut files = fs::read_dir(root.join(SCRIPTS))?.collect::<io::Result<Vec<_>>>()?;
+    files.sort_by_key(fs::DirEntry::file_name);
+
+    let started = Instant::now();
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for file in files {
+        let name = file.file_name().to_string_lossy().into_owned();
+        let original = fs::read_to_string(file.path())?;
+
+        for mutant in lua::mutants(&original) {
+            let place = format!("{name}:{}", mutant.line_number);
+            if !options.places.is_empty()
+                && !options.places.iter().any(|it| *it == name || *it == place)
+            {
+                continue;
+            }
+
+            let is_listed = equivalent.lines().any(|it| it == format!("{name}: {}", mutant.line));
+            let verdict =
+                if is_listed { "equivalent" } else { judge(&detectors, &original, &mutant)? };
+            println!("{verdict}: {place}: {}", mutant.line);
+            *counts.entry(verdict).or_default() += 1;
+        }
+    }
+
+    println!("\n{} mutants in {:.0?}", counts.values().sum::<usize>(), started.elapsed());
+    counts.iter().for_each(|(verdict, count)| println!("{count:5} {verdict}"));
+    Ok(!counts.is_empty() && !counts.contains_key("SURVIVED"))
+}
+
+fn judge(detectors: &[Detector], original: &str, mutant: &Mutant) -> io::Result<&'static str> {
+    let variables =
+        [("LEASEHOLD_LUA_ORIGINAL", original), ("LEASEHOLD_LUA_MUTANT", &mutant.source)];
+
+    for detector in detectors {
+        match detector.run(&variables)?.status {
+            Some(status) if status.success() => {}
+            Some(_) => return Ok(detector.verdict),
+            None => return Ok("caught by a timeout"),
+        }
+    }
+    Ok("SURVIVED")
+}
+
+fn prepare_detectors(root: &Path) -> io::Result<[Detector; 2]> {
+    let timeout = Duration::from_secs(600);
+    let mut detectors = [
+        Detector {
+            verdict: "caught by the simulator",
+            program: build(root, "build --profile sim --package leasehold-sim")?,
+            arguments: &["--seeds", "400", "--redis", "--fail-fast"],
+            timeout,
+        },
+        Detector {
+            verdict: "caught by the script tests",
+            program: build(
+                root,
+                "build --package leasehold-wire --all-features --test integration",
+            )?,
+            // These tests mostly wait.
+            arguments: &["--test-threads", "8"],
+            timeout,
+        },
+    ];
+
+    for detector in &mut detectors {
+        let started = Instant::now();
+        let outcome = detector.run(&[])?;
+        if !outcome.success() {
+            return Err(io::Error::other(format!(
+                "tests fail without a mutant:{}",
+                outcome.tail()
+            )));
+        }
+        detector.timeout = started.elapsed() * 10;
+    }
+    Ok(detectors)
+}
+
+/// Runs Cargo, and returns the path of the binary that it has built.
+fn build(root: &Path, arguments: &str) -> io::Result<OsString> {
+    let mut command = Command::new(cargo());
+    command.args(arguments.split(' ')).args(["--message-format", "json-render-diagnostics"]);
+    processes::clear_package_env(&mut command);
+    let output = command.current_dir(root).stderr(Stdio::inherit()).output()?;
+
+    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    let binaries = messages.filter_map(|it| Some(it.ok()?["executable"].as_str()?.into()));
+    binaries.last().ok_or_else(|| io::Error::other(format!("`cargo {arguments}` has failed")))
+}
+
+impl Detector {
+    fn run(&self, variables: &[(&str, &str)]) -> io::Result<processes::Outcome> {
+        let dir = tempfile::tempdir()?;
+        let mut command = Command::new(&self.program);
+        command.args(self.arguments).envs(variables.iter().copied()).env("TMPDIR", dir.path());
+
+        // With a fixed seed, the script tests give each mutant the same requests.
+        command.env("LEASEHOLD_SEED", "1");
+        Ok(processes::run(&mut command, self.timeout, dir.path())?.0)
+    }
+}
