@@ -86,9 +86,17 @@ fn judge(detectors: &[Detector], original: &str, mutant: &Mutant) -> io::Result<
     Ok("SURVIVED")
 }
 
-fn prepare_detectors(root: &Path) -> io::Result<[Detector; 2]> {
+/// The quickest comes first.
+fn prepare_detectors(root: &Path) -> io::Result<[Detector; 3]> {
+    let tests = build(root, "build --package leasehold-wire --all-features --test integration")?;
     let timeout = Duration::from_secs(600);
     let mut detectors = [
+        Detector {
+            verdict: "caught by the script tests",
+            program: tests.clone(),
+            arguments: &["--test-threads", "8", "--skip", "scripts::"],
+            timeout,
+        },
         Detector {
             verdict: "caught by the simulator",
             program: build(root, "build --profile sim --package leasehold-sim")?,
@@ -97,12 +105,8 @@ fn prepare_detectors(root: &Path) -> io::Result<[Detector; 2]> {
         },
         Detector {
             verdict: "caught by the script tests",
-            program: build(
-                root,
-                "build --package leasehold-wire --all-features --test integration",
-            )?,
-            // These tests mostly wait.
-            arguments: &["--test-threads", "8"],
+            program: tests,
+            arguments: &["--test-threads", "8", "scripts::"],
             timeout,
         },
     ];
@@ -116,7 +120,7 @@ fn prepare_detectors(root: &Path) -> io::Result<[Detector; 2]> {
                 outcome.tail()
             )));
         }
-        detector.timeout = started.elapsed() * 10;
+        detector.timeout = started.elapsed() * 5 + Duration::from_secs(20);
     }
     Ok(detectors)
 }

@@ -10,6 +10,7 @@ use crate::fault::{Fault, FaultKind};
 use crate::history::{self, HoldRecord, report};
 use crate::scene::{Phase, Scene, StoreKind, lock_name};
 use crate::{network, redis};
+use leasehold::LossReason;
 use leasehold_core::access::{AccessOperation, AccessRequest, WhichStore};
 use leasehold_core::{ClaimId, Instant, Verb};
 use std::cell::RefCell;
@@ -175,6 +176,12 @@ impl Checker<'_> {
             };
             self.delivery_faults(host, sent..now()).all(is_elsewhere)
         };
-        self.history.crashes[host].is_none() && servers.iter().any(is_reachable)
+
+        // The lease of an expired hold is about to end, so its release gets only a brief attempt.
+        let mut holds = self.history.holds.iter().filter(|hold| hold.claim == claim);
+        let has_expired =
+            holds.any(|hold| matches!(self.attempt(hold).loss, Some((_, LossReason::Expired))));
+
+        self.history.crashes[host].is_none() && !has_expired && servers.iter().any(is_reachable)
     }
 }

@@ -24,10 +24,7 @@ pub(super) const FAILBACK_DELAY: Duration = Duration::from_secs(140);
 pub(super) const QUARANTINE_DELAY: Duration =
     Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
 
-/// A store is healthy only if this many round trips fit into a heartbeat interval.
-const MIN_ROUND_TRIPS_PER_HEARTBEAT: u32 = 3;
-
-/// With this many, a request also has the time to win its write conflicts.
+/// A request has the time to win its write conflicts if this many round trips fit into a heartbeat.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +52,9 @@ pub(super) fn is_too_slow_for(scene: &Scene, job: &Job) -> bool {
     let probe_timeout = if scene.store.has_fallback() { SECOND } else { MAX_TIME };
     let timeout = scene.store.heartbeat(job.options.ttl).min(probe_timeout);
 
-    scene.round_trip * MIN_ROUND_TRIPS_PER_HEARTBEAT > timeout
+    // Over HTTP, a claim may also have to connect, and to read the store's clock.
+    let round_trips = if scene.store.is_http() { 8 } else { 3 };
+    scene.round_trip * round_trips > timeout
 }
 
 /// False if the writes of other clients can make a request time out.

@@ -139,7 +139,16 @@ impl Checker<'_> {
                 && other.started.is_some_and(|start| overlap(&(start..end), &period))
         };
 
+        // A Redlock server that misses a release keeps its vote, and such votes can add up.
+        let fails_in_turn = self.scene.store == StoreKind::Redlock
+            && self.faults().any(|it| {
+                it.kind == FaultKind::Unreachable
+                    && it.server != fault.server
+                    && it.from != fault.from
+            });
+
         let is_harmless = self.scene.store.has_clock()
+            && !fails_in_turn
             && !self.loses_data(fault)
             && !self.contenders(attempt).any(may_leave_claim);
         is_harmless.then_some(period.end)

@@ -5,6 +5,7 @@
 
 mod workloads;
 
+use crate::check;
 use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
 use crate::random::Random;
 use crate::scene::{Host, JobEnd, Scene, StoreKind};
@@ -16,6 +17,12 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
     scene.run_id_suffix = format!("{:x}", scene.seed);
     if random.percent(25) {
         return scene;
+    }
+
+    // A network that is too slow for the TTLs is a fault too, and hides most others.
+    if !check::has_time_for_conflicts(&scene) && random.percent(70) {
+        scene.round_trip = scene.fast_round_trip();
+        scene.commit_latency = scene.commit_latency.min(scene.round_trip / 5);
     }
 
     workloads::specialize(random, &mut scene);

@@ -3,5 +3,7 @@
 mod queue;
 mod quorum;
 mod record;
+mod registry;
+mod script_replies;
 mod scripts;
 mod support;

@@ -158,3 +158,37 @@ fn tokens_increase_after_counter_is_lost() {
     let third = expect_done(lock.create("one\n", ""));
     assert!(first < second && second < third, "{first} {second} {third}");
 }
+
+#[test]
+fn each_write_restores_lost_counter() {
+    let mut lock = Lock::new();
+    let counter = lock.keys.counter.clone();
+
+    lock.connection.send(&["DEL", &counter]);
+    let first = expect_done(lock.create("one\n", ""));
+    assert_eq!(lock.connection.text(&["GET", &counter]), (first + 15).to_string());
+
+    lock.connection.send(&["DEL", &counter]);
+    let second = expect_done(lock.swap(first, "two\n", None));
+    assert_eq!(lock.connection.text(&["GET", &counter]), (second + 15).to_string());
+}
+
+#[test]
+fn tokens_follow_counter_that_is_ahead_of_clock() {
+    let mut lock = Lock::new();
+    lock.connection.send(&["SET", &lock.keys.counter, "9000000000000000"]);
+
+    let first = expect_done(lock.create("one\n", ""));
+    let second = expect_done(lock.swap(first, "two\n", None));
+
+    assert_eq!([first, second], [9_000_000_000_000_001, 9_000_000_000_000_017]);
+}
+
+#[test]
+fn record_is_swapped_when_out_of_memory() {
+    let mut lock = Lock::new();
+    let first = expect_done(lock.create("one\n", ""));
+    lock.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
+
+    assert!(expect_done(lock.swap(first, "two\n", None)) > first);
+}

@@ -92,6 +92,16 @@ impl Connection {
         self.send(&args)
     }
 
+    /// Sends a command, and returns its reply as [`to_text`] does.
+    pub fn text(&mut self, args: &[&str]) -> String {
+        to_text(&self.send(args))
+    }
+
+    /// Returns a key's TTL to the nearest hour, so that a slow machine changes nothing.
+    pub fn hours_left(&mut self, key: &str) -> i64 {
+        (self.text(&["TTL", key]).parse::<i64>().unwrap() + 1800) / 3600
+    }
+
     /// Sends a command until its reply contains `text`.
     fn wait_for(&mut self, args: &[&str], text: &str) {
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -137,5 +147,16 @@ impl Connection {
             }
             _ => panic!("invalid RESP: {line:?}"),
         }
+    }
+}
+
+/// Joins the items of a list with spaces. Of an error, only its code is left.
+pub fn to_text(reply: &Reply) -> String {
+    match reply {
+        Reply::Int(number) => number.to_string(),
+        Reply::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::List(items) => items.iter().map(to_text).collect::<Vec<_>>().join(" "),
+        Reply::Error(code, _) => code.to_string(),
+        _ => String::new(),
     }
 }
