@@ -17,19 +17,22 @@ pub(crate) struct Victim {
     pub(crate) lock: usize,
 }
 
+/// The victim of an aimed fault, and the faults that were added to the history for it.
+type Hit = (Victim, Vec<Fault>);
+
 #[derive(Default)]
 struct Triggers {
     store: Option<StoreKind>,
     counts: BTreeMap<RequestKind, u32>,
-    armed: Vec<(AimedFault, oneshot::Sender<(Victim, Vec<Fault>)>)>,
+    armed: Vec<(AimedFault, oneshot::Sender<Hit>)>,
 }
 
 thread_local! {
     static TRIGGERS: RefCell<Triggers> = RefCell::default();
 }
 
-/// Returns a future for the victim, and for the faults that were added to the history.
-pub(crate) fn arm(scene: &Scene, fault: AimedFault) -> oneshot::Receiver<(Victim, Vec<Fault>)> {
+/// Returns a future that completes when the request is sent.
+pub(crate) fn arm(scene: &Scene, fault: AimedFault) -> oneshot::Receiver<Hit> {
     let (sender, receiver) = oneshot::channel();
 
     TRIGGERS.with_borrow_mut(|triggers| {

@@ -110,7 +110,7 @@ pub enum Effect {
     RollingPartition(Duration),
     /// For this long, the host cannot reach the database of its fallback.
     CutOffFromDatabase(Duration),
-    /// A fault of this length on all shards of a Cluster, as when a zone fails.
+    /// A fault of this length on all shards of a Cluster.
     OnAllShards(FaultKind, Duration),
     /// The operator on this host force-releases the lock.
     Revoke(usize),

@@ -18,7 +18,7 @@ const OPPOSITES: [(&str, &str); 6] = [
 ];
 
 /// Stands in for a call that is dropped.
-const PRELUDE: &str = "local function dropped() return 0 end\n";
+pub const PRELUDE: &str = "local function dropped() return 0 end\n";
 
 /// A script with one changed line.
 #[derive(Debug)]

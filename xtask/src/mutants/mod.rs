@@ -5,7 +5,6 @@
 mod lua;
 
 use crate::{cargo, processes};
-use lua::Mutant;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,8 +15,7 @@ use std::{fs, io};
 
 const SCRIPTS: &str = "crates/leasehold-wire/src/lua";
 
-/// Has a line `FILE: CHANGED LINE` for each equivalent mutant, below a comment with the reason.
-const EQUIVALENT: &str = "crates/leasehold-wire/equivalent-mutants.txt";
+const SURVIVED: &str = "SURVIVED";
 
 /// The options of `cargo xtask mutants`.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,13 +33,12 @@ struct Detector {
     timeout: Duration,
 }
 
-/// Returns true if every mutant was caught, or is listed as equivalent.
+/// Returns true if every mutant was caught.
 ///
 /// # Errors
 /// Fails if the tests cannot be built, or fail without a mutant.
 pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
     let detectors = prepare_detectors(root)?;
-    let equivalent = fs::read_to_string(root.join(EQUIVALENT))?;
     let mut files = fs::read_dir(root.join(SCRIPTS))?.collect::<io::Result<Vec<_>>>()?;
     files.sort_by_key(fs::DirEntry::file_name);
 
@@ -51,6 +48,11 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
         let name = file.file_name().to_string_lossy().into_owned();
         let original = fs::read_to_string(file.path())?;
 
+        // The control: replacing a script must not by itself fail a test.
+        if judge(&detectors[..1], &original, &format!("{}{original}", lua::PRELUDE))? != SURVIVED {
+            return Err(io::Error::other(format!("tests fail although {name} is unchanged")));
+        }
+
         for mutant in lua::mutants(&original) {
             let place = format!("{name}:{}", mutant.line_number);
             if !options.places.is_empty()
@@ -59,9 +61,7 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
                 continue;
             }
 
-            let is_listed = equivalent.lines().any(|it| it == format!("{name}: {}", mutant.line));
-            let verdict =
-                if is_listed { "equivalent" } else { judge(&detectors, &original, &mutant)? };
+            let verdict = judge(&detectors, &original, &mutant.source)?;
             println!("{verdict}: {place}: {}", mutant.line);
             *counts.entry(verdict).or_default() += 1;
         }
@@ -69,12 +69,11 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
 
     println!("\n{} mutants in {:.0?}", counts.values().sum::<usize>(), started.elapsed());
     counts.iter().for_each(|(verdict, count)| println!("{count:5} {verdict}"));
-    Ok(!counts.is_empty() && !counts.contains_key("SURVIVED"))
+    Ok(!counts.is_empty() && !counts.contains_key(SURVIVED))
 }
 
-fn judge(detectors: &[Detector], original: &str, mutant: &Mutant) -> io::Result<&'static str> {
-    let variables =
-        [("LEASEHOLD_LUA_ORIGINAL", original), ("LEASEHOLD_LUA_MUTANT", &mutant.source)];
+fn judge(detectors: &[Detector], original: &str, mutant: &str) -> io::Result<&'static str> {
+    let variables = [("LEASEHOLD_LUA_ORIGINAL", original), ("LEASEHOLD_LUA_MUTANT", mutant)];
 
     for detector in detectors {
         match detector.run(&variables)?.status {
@@ -83,7 +82,7 @@ fn judge(detectors: &[Detector], original: &str, mutant: &Mutant) -> io::Result<
             None => return Ok("caught by a timeout"),
         }
     }
-    Ok("SURVIVED")
+    Ok(SURVIVED)
 }
 
 /// The quickest comes first.

@@ -179,9 +179,16 @@ impl Checker<'_> {
 
         // The lease of an expired hold is about to end, so its release gets only a brief attempt.
         let mut holds = self.history.holds.iter().filter(|hold| hold.claim == claim);
-        let has_expired =
-            holds.any(|hold| matches!(self.attempt(hold).loss, Some((_, LossReason::Expired))));
+        let has_expired = holds.any(|hold| {
+            matches!(self.attempt(hold).loss, Some((_, LossReason::Expired | LossReason::Ended)))
+        });
 
-        self.history.crashes[host].is_none() && !has_expired && servers.iter().any(is_reachable)
+        // In a crowd, a withdrawal can lose all of its write conflicts.
+        let is_crowd = self.scene.hosts.len() > 12 && self.queue_may_overflow(self.job_count());
+
+        self.history.crashes[host].is_none()
+            && !is_crowd
+            && !has_expired
+            && servers.iter().any(is_reachable)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::fault::{Fault, FaultKind};
-use crate::network::MAX_DELAY;
+use crate::network::{KEEPALIVE_TIMEOUT, MAX_DELAY};
 use crate::scene::{Job, OperatorAction, Scene, StoreKind};
 use crate::stores::MAX_TTL;
 use std::time::Duration;
@@ -52,8 +52,8 @@ pub(super) fn is_too_slow_for(scene: &Scene, job: &Job) -> bool {
     let probe_timeout = if scene.store.has_fallback() { SECOND } else { MAX_TIME };
     let timeout = scene.store.heartbeat(job.options.ttl).min(probe_timeout);
 
-    // Over HTTP, a claim may also have to connect, and to read the store's clock.
-    let round_trips = if scene.store.is_http() { 8 } else { 3 };
+    // A claim may also have to connect and read the store's clock, or wait for a replica.
+    let round_trips = if scene.store.is_http() || job.options.is_durable { 8 } else { 3 };
     scene.round_trip * round_trips > timeout
 }
 
@@ -151,6 +151,8 @@ impl Checker<'_> {
         let delay = match fault.kind {
             FaultKind::DelayReplies | FaultKind::DelayRequests => MAX_DELAY,
             FaultKind::PrimaryVanishes => SLOT_REFRESH_INTERVAL,
+            // An idle client notices only at its next request.
+            FaultKind::DeadConnections if self.scene.store.is_redis() => KEEPALIVE_TIMEOUT,
             // After a timeout, a client tests the connection before it replaces it.
             FaultKind::DeadConnections => REQUEST_TIMEOUT,
             _ => Duration::ZERO,
@@ -181,9 +183,9 @@ impl Checker<'_> {
     /// acquire does so within one heartbeat interval.
     fn find_end_of_quarantine(&self) -> Duration {
         use FaultKind::{DelayReplies, DelayRequests, LoseReplies};
-        let faults = self.history.faults.iter().filter(|it| self.impact(it) != Impact::None);
-        let end_times = faults.map(|fault| match fault.kind {
-            DelayRequests | DelayReplies | LoseReplies => fault.until + MAX_MESSAGE_DELAY,
+
+        let end_times = self.faults().map(|fault| match fault.kind {
+            DelayRequests | DelayReplies | LoseReplies => self.end_of_messages(fault),
             _ => fault.until,
         });
         let faults_end = end_times.max().unwrap_or_default();

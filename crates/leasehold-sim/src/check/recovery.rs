@@ -3,8 +3,9 @@
 use super::health::{Impact, SLOT_REFRESH_INTERVAL, has_time_for_conflicts, max_blocking_time};
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::fault::{Fault, FaultKind};
-use crate::history::Attempt;
-use crate::scene::{JobEnd, LockKind, StoreKind};
+use crate::history::{AcquireOutcome, Attempt};
+use crate::redis;
+use crate::scene::{JobEnd, LockKind, StoreKind, lock_name};
 use std::time::Duration;
 
 impl Checker<'_> {
@@ -23,21 +24,74 @@ impl Checker<'_> {
 
     /// The parts of the recovery periods in which the attempt's own requests may fail.
     pub(super) fn disturbed_periods(&self, attempt: &Attempt) -> impl Iterator<Item = Period> {
-        let affects = |it: &&Fault| it.affects(attempt.job.host) || self.scene.store.has_fallback();
+        // On Redlock, the votes that any fault leaves behind make a waiter repeat its rounds.
+        let is_redlock = self.scene.store == StoreKind::Redlock;
+        let own = self.faults().filter(move |it| {
+            (is_redlock || it.affects(attempt.job.host)) && it.kind != FaultKind::Crash
+        });
 
-        self.faults().filter(affects).filter(|it| it.kind != FaultKind::Crash).filter_map(|fault| {
-            Some(fault.from..self.end_of_recovery(attempt, fault)?.min(self.end_of_impact(fault)))
+        own.filter_map(move |fault| {
+            let end = if is_redlock { MAX_TIME } else { self.end_of_errors(attempt, fault) };
+            Some(fault.from..self.end_of_recovery(attempt, fault)?.min(end))
         })
+    }
+
+    /// When an attempt's requests succeed again. Clients can get around some faults before they end.
+    fn end_of_errors(&self, attempt: &Attempt, fault: &Fault) -> Duration {
+        let heartbeat = self.max_heartbeat.mul_f64(1.1);
+
+        let bypassed = match (self.impact(fault), fault.kind) {
+            (Impact::MinorityDown, _) => fault.from + self.retry_time(),
+            (Impact::StoreSwitch, _) => self.takeover_time(attempt, fault),
+            (Impact::Disruption, FaultKind::DeleteRecord | FaultKind::Flush) => {
+                fault.from + heartbeat + self.slack()
+            }
+            (_, FaultKind::SplitBrain) if self.scene.store == StoreKind::Sentinel => {
+                fault.from + self.retry_time()
+            }
+            (
+                Impact::Outage,
+                FaultKind::Partition
+                | FaultKind::Unreachable
+                | FaultKind::Restart
+                | FaultKind::PrimaryKilled,
+            ) => fault.until + SECOND + heartbeat + self.reconnect_time(),
+            _ => MAX_TIME,
+        };
+        bypassed.min(self.end_of_messages(fault))
+    }
+
+    /// A failed shard of a Cluster affects only its own locks.
+    fn is_on_other_shard(&self, attempt: &Attempt, fault: &Fault) -> bool {
+        let has_set = self.scene.jobs.iter().any(|job| job.kind == LockKind::Set);
+
+        self.scene.store == StoreKind::Cluster
+            && (fault.kind.is_in_store() || fault.kind == FaultKind::Unreachable)
+            && fault.server != redis::initial_shard(&lock_name(attempt.job.lock))
+            && !has_set
+            && self.faults().all(|it| it.kind != FaultKind::MigrateSlot)
     }
 
     /// On a slow store, a release can lose all of its write conflicts, and leave its lease behind.
     fn failed_release(&self, waiter: &Attempt, other: &Attempt) -> Option<Period> {
-        let end = other.finished.filter(|_| !other.is_release_confirmed)?;
+        let was_refused = other.job.timeout == Some(Duration::ZERO)
+            && matches!(other.outcome, Some((_, AcquireOutcome::Busy)));
+        let has_conflicts = !self.scene.store.is_redis()
+            || self.scene.store.has_fallback()
+            || self.scene.jobs.iter().any(|job| !job.kind.is_mutex());
+
+        let end = other
+            .finished
+            .filter(|_| has_conflicts && !was_refused && !other.is_release_confirmed)?;
         Some(end..self.end_of_leftovers(waiter, end + self.slack(), max_blocking_time(&other.job)))
     }
 
     /// Returns `None` if the fault has hit no claim on the attempt's lock.
     fn end_of_recovery(&self, attempt: &Attempt, fault: &Fault) -> Option<Duration> {
+        if self.is_on_other_shard(attempt, fault) {
+            return None;
+        }
+
         let impact = self.impact(fault);
         if impact == Impact::Outage
             && let Some(end) = self.end_of_harmless_outage(attempt, fault)
@@ -45,13 +99,19 @@ impl Checker<'_> {
             return Some(end);
         }
 
-        let quiet = match impact {
-            Impact::MinorityDown => fault.from + self.retry_time(),
-            _ => self.end_of_messages(fault),
-        };
+        let quiet = self.end_of_errors(attempt, fault);
+
+        // A failover also undoes the releases that its replicas have not received.
+        let lags = self.history.faults.iter().filter(|it| {
+            it.kind == FaultKind::ReplicationLag
+                && fault.kind.is_failover()
+                && fault.from <= it.until + SECOND
+        });
+        let first_hit = lags.map(|it| it.from).fold(fault.from, Duration::min);
+
         let hits = |other: &Attempt| {
             (fault.affects(other.job.host) || impact == Impact::StoreSwitch)
-                && self.request_period(other).is_some_and(|it| overlap(&it, &(fault.from..quiet)))
+                && self.request_period(other).is_some_and(|it| overlap(&it, &(first_hit..quiet)))
         };
 
         // If the store has no clock, a waiter cannot time the leases of others during its fault.
@@ -66,7 +126,37 @@ impl Checker<'_> {
         let lease = hit.map(|other| self.leftover_lease(other, fault, quiet)).max();
         let expiry = lease.map(|lease| self.end_of_leftovers(attempt, quiet, lease));
 
-        expiry.max((impact == Impact::Quarantine).then(|| self.end_of_impact(fault)))
+        expiry.max((impact == Impact::Quarantine).then(|| self.end_of_missing_majority(fault)))
+    }
+
+    /// A quarantined Redlock server blocks waiters only while a second server is missing too.
+    fn end_of_missing_majority(&self, fault: &Fault) -> Duration {
+        let others = self.faults().filter(|other| other.server != fault.server);
+        let end = others.map(|other| self.end_of_impact(other)).max().unwrap_or_default();
+        end.min(self.end_of_impact(fault)).max(fault.from)
+    }
+
+    /// When a fallback serves an attempt, if the only fault is that its first store is down for all.
+    fn takeover_time(&self, attempt: &Attempt, fault: &Fault) -> Duration {
+        use FaultKind::{Restart, RestartEmpty, Unreachable};
+
+        let is_outage = |it: &Fault| {
+            matches!(it.kind, Restart | RestartEmpty | Unreachable)
+                && it.host.is_none()
+                && it.server == 0
+        };
+        let mut others = self.faults().filter(|it| it.kind != FaultKind::Unavailable);
+        if !is_outage(fault) || !others.all(is_outage) {
+            return MAX_TIME;
+        }
+
+        let has_deaths = self.history.crashes.iter().any(Option::is_some);
+        let ttl = self.scene.jobs.iter().map(|job| job.options.ttl).max().unwrap_or_default();
+        let last_lease = if has_deaths { SECOND * 60 } else { ttl + SECOND * 3 };
+
+        // An idle client notices the outage only at its next acquire.
+        let noticed = attempt.started.unwrap_or_default().max(fault.from) + SECOND * 10;
+        noticed.max(fault.from + last_lease) + self.slack()
     }
 
     /// For how long after `quiet` a claim that a fault has hit can block others without a holder.
@@ -76,11 +166,21 @@ impl Checker<'_> {
         let end = attempt.finished.or(self.crash_time(attempt)).unwrap_or(MAX_TIME);
         let outlives_fault = quiet < end && attempt.loss.is_none();
 
-        if matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
+        // A confirmed release is final, unless the store forgets it or an older request follows.
+        let has_cleaned_up = attempt.is_release_confirmed
+            && attempt.job.options.min_hold.is_zero()
+            && self.scene.store != StoreKind::Redlock
+            && !self.scene.store.has_fallback()
+            && !self.loses_data(fault)
+            && fault.kind != FaultKind::DelayRequests;
+
+        if self.may_stall(attempt) {
+            max_blocking_time(&attempt.job)
+        } else if matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
             && self.scene.store != StoreKind::Redlock
         {
             Duration::ZERO
-        } else if outlives_fault && attempt.job.kind != LockKind::Set {
+        } else if (outlives_fault || has_cleaned_up) && attempt.job.kind != LockKind::Set {
             // A grant that never arrived may have expired.
             attempt.job.options.lock_delay
         } else {
@@ -88,10 +188,19 @@ impl Checker<'_> {
         }
     }
 
+    /// The renewal for a hand-off inside a client is not retried after `max_hold`.
+    fn may_stall(&self, attempt: &Attempt) -> bool {
+        attempt.job.options.max_hold.is_some()
+            && self.contenders(attempt).any(|it| self.scene.share_a_claim(&it.job, &attempt.job))
+    }
+
     /// When the leases that were left behind before `quiet` no longer block an attempt.
     fn end_of_leftovers(&self, attempt: &Attempt, quiet: Duration, lease: Duration) -> Duration {
         let expiry = self.expiry_seen_by(attempt.started, quiet, lease);
-        if attempt.job.kind == LockKind::Set || self.scene.store == StoreKind::Redlock {
+        if attempt.job.kind == LockKind::Set
+            || self.may_stall(attempt)
+            || self.scene.store == StoreKind::Redlock
+        {
             return expiry;
         }
 

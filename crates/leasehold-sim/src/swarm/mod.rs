@@ -89,11 +89,15 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     let length = match kind {
         Crash | DeadConnections | DeleteRecord | Flush | ForgetScripts => Duration::ZERO,
         _ if is_message_fault => scene.round_trip * random.pick(&[1, 1, 4]),
-        Unreachable if scene.store.has_fallback() => random.up_to(Duration::from_secs(120)),
+        Unreachable | FaultKind::Restart if scene.store.has_fallback() => {
+            random.up_to(Duration::from_secs(120))
+        }
         _ => random.pick(&lengths),
     };
 
-    let on_servers = random.pick(&[Effect::Fault, Effect::OnAllShards]);
+    // A Cluster elects no replica if most of its primaries are dead.
+    let is_everywhere = kind == FaultKind::SplitBrain && random.percent(70);
+    let on_servers = if is_everywhere { Effect::OnAllShards } else { Effect::Fault };
     let plain = Effect::Fault(kind, length);
     let effect = match (kind, scene.store) {
         (Unreachable, StoreKind::Redlock) => {

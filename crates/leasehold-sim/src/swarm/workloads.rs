@@ -2,12 +2,15 @@
 
 use crate::random::Random;
 use crate::scene::{Job, JobEnd, LockKind, LockOptions, Scene};
+use crate::stores::MAX_TTL;
 use std::time::Duration;
+
+type Habit = fn(&mut Random, &mut Scene);
 
 pub(super) fn specialize(random: &mut Random, scene: &mut Scene) {
     choose_options(random, scene);
 
-    let habits: [(u64, fn(&mut Random, &mut Scene)); 4] = [
+    let habits: [(u64, Habit); 4] = [
         (45, add_second_lock),
         (25, add_cancellations),
         (15, add_changing_options),
@@ -113,7 +116,7 @@ fn abandon_without_waiters(_: &mut Random, scene: &mut Scene) {
 
     let first = first_job(&mut scene.jobs);
     first.end = JobEnd::Crash;
-    first.options.lock_delay = first.options.ttl;
+    first.options.lock_delay = first.options.ttl.min(MAX_TTL / 3);
 
     let first = *first;
     let job = Job { lock: 1 - first.lock, ..short_job(scene, first) };

@@ -14,7 +14,10 @@ for i = 5, 4 + gone do redis.call('HDEL', KEYS[2], ARGV[i]) end
 redis.call('HSET', KEYS[2], 'about', ARGV[3])
 for i = 5 + gone, #ARGV, 5 do
   local since = string.format('%.0f', math.floor((now - tonumber(ARGV[i + 1])) / 1000))
-  redis.call('HSET', KEYS[2], ARGV[i], since .. ' ' .. ARGV[i + 2] .. ' ' .. ARGV[i + 3] .. ' ' .. ARGV[i + 4])
+  local entry = since .. ' ' .. ARGV[i + 2] .. ' ' .. ARGV[i + 3] .. ' ' .. ARGV[i + 4]
+  -- A call on an old connection may arrive after its hold was detached.
+  local is_detached = string.match(redis.call('HGET', KEYS[2], ARGV[i]) or '', '^%d+ d ')
+  if not is_detached then redis.call('HSET', KEYS[2], ARGV[i], entry) end
 end
 local life = tonumber(ARGV[2])
 if redis.call('PTTL', KEYS[2]) < life then redis.call('PEXPIRE', KEYS[2], ARGV[2]) end

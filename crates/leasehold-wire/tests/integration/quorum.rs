@@ -128,6 +128,16 @@ fn vote_request_after_its_release_is_rejected() {
 }
 
 #[test]
+fn release_of_earlier_vote_also_rejects_later_request() {
+    let mut node = Node::new();
+    node.vote(1, 10);
+
+    assert_eq!(node.release(1, 20), Reply::Int(1));
+
+    assert_eq!(node.vote(1, 20), VoteReply::TooLow(20));
+}
+
+#[test]
 fn node_with_changed_membership_does_not_vote() {
     let mut node = Node::new();
     node.connection.send(&["FLUSHALL"]);

@@ -108,6 +108,16 @@ fn detached_entry_keeps_its_age_and_known_token() {
 }
 
 #[test]
+fn late_update_leaves_hold_detached() {
+    let mut list = Registry::new();
+    list.detach(1, 1, Token::new(0, 7));
+
+    list.update(1, &[], &[1]);
+
+    assert!(list.entry(1).ends_with(" d 7 a"));
+}
+
+#[test]
 fn list_of_closed_client_goes_with_its_last_detached_hold() {
     let mut list = Registry::new();
     list.update(1, &[], &[1, 2, 3]);

@@ -1,5 +1,6 @@
 //! Small scenes: random ones, and regression tests.
 
+mod aimed;
 mod controls;
 mod redis;
 

@@ -201,6 +201,19 @@ fn cluster_client_finds_new_primary_quickly() {
     }
 }
 
+/// The old primary grants the lock, but has no replica left to confirm it.
+#[test]
+fn durable_waiter_finds_new_cluster_primary_quickly() {
+    let mut scene = Scene::new(StoreKind::Cluster, MS);
+    let options = LockOptions { is_durable: true, ..LockOptions::default() };
+    scene.add_host(Host::default(), [0, 1].map(|at| Job { options, ..mutex(at, 0) }));
+    scene.faults = on_every_shard(scene.store, FaultKind::SplitBrain, MS * 500, SECOND * 2);
+
+    let granted = run_checked(&scene).attempts[1].granted().unwrap();
+
+    assert!(granted < SECOND * 6, "{granted:?}");
+}
+
 /// One server has lost its scripts, and may reply to the release after the two others.
 #[test]
 fn redlock_cooldown_ends_on_time_after_script_flush() {
@@ -215,6 +228,20 @@ fn redlock_cooldown_ends_on_time_after_script_flush() {
         let granted = run_checked(&scene).attempts[1].granted().unwrap();
 
         assert!(granted < MS * 5200, "seed {seed}: {granted:?}");
+    }
+}
+
+#[test]
+fn exiting_redlock_client_releases_on_server_without_scripts() {
+    for seed in 0..24 {
+        let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS * 5) };
+        scene.add_host(one_shot(), [Job { work: MS * 400, ..mutex(0, 0) }, mutex(5, 0)]);
+        scene.faults.push(Fault::new(FaultKind::ForgetScripts, MS * 400, Duration::ZERO));
+        scene.faults.push(on_server(1, Fault::new(FaultKind::Restart, SECOND * 4, SECOND * 60)));
+
+        let granted = run_checked(&scene).attempts[1].granted().unwrap();
+
+        assert!(granted < SECOND * 10, "seed {seed}: {granted:?}");
     }
 }
 

@@ -4,9 +4,11 @@ use super::locks::Locks;
 use crate::engine::Request;
 use crate::engines::record::durable::lost_before_durable;
 use crate::engines::redis::transport::confirmations::OnConfirmed;
+use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Durability, ResourceName};
 use leasehold_wire::{Call, RenewOutcome, Reply, raise, renew};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Locks {
@@ -51,10 +53,25 @@ impl Locks {
         match self.servers.node_for(self.slot(&request.resource)) {
             Ok(node) => {
                 let calls = calls.into_iter().map(|call| self.declare_keys(call)).collect();
-                node.confirm(request, calls, on_done)
+                node.confirm(request, calls, self.refresh_slots_on_error(on_done))
             }
             Err(error) => on_done(Err(error.with_unknown_outcome())),
         }
+    }
+
+    /// A Cluster node without replicas may have been replaced by one of them.
+    fn refresh_slots_on_error(&self, on_done: OnConfirmed) -> OnConfirmed {
+        let Servers::Cluster(cluster) = &self.servers else { return on_done };
+        let cluster = Arc::downgrade(cluster);
+
+        Box::new(move |reply| {
+            if reply.is_err()
+                && let Some(cluster) = cluster.upgrade()
+            {
+                cluster.request_refresh();
+            }
+            on_done(reply);
+        })
     }
 
     /// True if the replicas or the disk did not confirm the last write in time.

@@ -66,6 +66,8 @@ struct Quorum {
     /// Lock names that a `redis://` client uses on a server, with that server's index. These
     /// conflicts were discovered only after a grant.
     name_conflicts: Mutex<FxHashMap<ResourceName, usize>>,
+    /// Each release holds a read guard until all servers have replied.
+    pending_releases: Arc<tokio::sync::RwLock<()>>,
     /// Notified when a server may have gained or lost its vote.
     members_changed: Arc<Notify>,
     /// True once the stored names include every server in the URL, so each belongs to the quorum.
@@ -179,6 +181,10 @@ impl Engine for RedlockEngine {
         let closed = self.quorum.runtime.spawn_with_output(async move {
             let cleanup =
                 join_all(quorum.members.iter().map(|member| registry::deregister(&member.locks)));
+
+            // A server that has lost the script gets a release only after the others have replied.
+            let cleanup = futures_util::future::join(cleanup, quorum.pending_releases.write());
+
             // On a server that does not reply, this client's registry expires by itself.
             let _ =
                 quorum.runtime.timeout_at(quorum.runtime.now() + DISCONNECT_TIMEOUT, cleanup).await;
@@ -299,6 +305,7 @@ impl Quorum {
                 ballots: Mutex::default(),
                 claims: Mutex::default(),
                 name_conflicts: Mutex::default(),
+                pending_releases: Arc::default(),
                 members_changed: Arc::default(),
                 all_known: AtomicBool::new(false),
                 closed: AtomicBool::new(false),

@@ -11,6 +11,7 @@ use leasehold_wire::quorum::{QuorumKeys, VoteReply, quorum_release};
 use leasehold_wire::{Reply as WireReply, forget};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedRwLockReadGuard;
 
 /// How long to wait for the remaining servers if the others disagree.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
@@ -29,7 +30,8 @@ impl Quorum {
             (self.broadcast(&request, &call, false), ballot.is_some())
         };
         let left_gate = self.leave_gate(&request, mode);
-        let (quorum, mut tally) = (Arc::clone(self), Tally::new(request.resource.clone(), replies));
+        let (quorum, mut tally) =
+            (Arc::clone(self), Tally::new(self, request.resource.clone(), replies));
         self.spawn_handler(request.awaited, async move {
             let reply = tally.outcome(&quorum, false).await;
             let is_plain = matches!(mode, ReleaseMode::Own { keep } if keep.is_zero());
@@ -85,11 +87,20 @@ struct Tally {
     free: usize,
     holders: Vec<Blocker>,
     errors: Vec<Error>,
+    _pending: Option<OwnedRwLockReadGuard<()>>,
 }
 
 impl Tally {
-    fn new(resource: ResourceName, replies: Replies) -> Tally {
-        Tally { resource, replies, released: 0, free: 0, holders: Vec::new(), errors: Vec::new() }
+    fn new(quorum: &Quorum, resource: ResourceName, replies: Replies) -> Tally {
+        Tally {
+            resource,
+            replies,
+            released: 0,
+            free: 0,
+            holders: Vec::new(),
+            errors: Vec::new(),
+            _pending: Arc::clone(&quorum.pending_releases).try_read_owned().ok(),
+        }
     }
 
     /// Waits until a majority determines the outcome of the release. Returns `None` if a majority
