@@ -126,7 +126,9 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
 fn add_aimed_revocation(random: &mut Random, scene: &mut Scene) {
     let mut fault = aim(random, scene, Effect::Revoke(scene.hosts.len()));
     if has_detach(scene) {
-        fault = AimedFault { target: RequestKind::Detach, nth: 1, ..fault };
+        // While the hold is being detached, or afterwards.
+        let delay = random.pick(&[fault.delay, scene.round_trip * 8]);
+        fault = AimedFault { target: RequestKind::Detach, nth: 1, delay, ..fault };
     }
 
     scene.add_host(Host { is_one_shot: true, ..Host::default() }, []);

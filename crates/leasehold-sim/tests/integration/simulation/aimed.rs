@@ -83,6 +83,7 @@ fn revoked_detached_hold_cannot_be_renewed() {
     for store in [StoreKind::Database, StoreKind::Redis, StoreKind::Redlock] {
         let mut scene = aimed_scene(store, RequestKind::Detach, 1, Effect::Revoke(2));
         scene.jobs[0].end = JobEnd::Detach(SECOND * 5);
+        scene.aimed_faults[0].delay = SECOND;
 
         let history = run_checked(&scene);
 
