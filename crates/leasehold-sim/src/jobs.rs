@@ -359,8 +359,8 @@ impl JobTask {
         };
         let lock = self.configure(lock);
 
-        // A service keeps its handles, and with them whatever the client has cached for them.
-        if !self.scene.hosts[self.job.host].is_one_shot && self.scene.has_calm_phase() {
+        // Some services keep their handles, and so whatever the client has cached for them.
+        if !self.scene.hosts[self.job.host].is_one_shot && self.scene.keeps_handles {
             let handle = lock.clone();
             executor::spawn(None, async move {
                 let _handle = handle;

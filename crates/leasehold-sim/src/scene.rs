@@ -22,6 +22,8 @@ pub struct Scene {
     pub permits: u32,
     /// The end of each Redis server's run ID. The IDs decide where Redlock keeps a lock's queue.
     pub run_id_suffix: String,
+    /// True if long-lived clients never drop the handle of a lock.
+    pub keeps_handles: bool,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
     /// The jobs, each of which runs in its own task.
@@ -213,6 +215,7 @@ impl Scene {
             jobs,
             faults,
             run_id_suffix: String::new(),
+            keeps_handles: false,
             aimed_faults: Vec::new(),
             interventions,
             control,

@@ -21,7 +21,7 @@ impl fmt::Display for Timeline<'_> {
         let hosts: BTreeSet<_> = scene.jobs.iter().map(|job| job.host).chain(operators).collect();
         let hosts = Vec::from_iter(hosts);
         write_header(f, scene, &hosts)?;
-        history.faults.iter().try_for_each(|fault| writeln!(f, "{fault:.3?}"))?;
+        history.faults.iter().try_for_each(|fault| writeln!(f, "{fault:?}"))?;
         history
             .fast_since
             .iter()
@@ -62,5 +62,5 @@ fn write_header(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> f
     for (index, job) in jobs.filter(|(_, job)| job.options != LockOptions::default()) {
         writeln!(f, "#{index}: {:?}", job.options)?;
     }
-    scene.aimed_faults.iter().try_for_each(|fault| writeln!(f, "{fault:.3?}"))
+    scene.aimed_faults.iter().try_for_each(|fault| writeln!(f, "{fault:?}"))
 }

@@ -7,7 +7,7 @@ use super::data_loss::is_excused;
 use super::{Checker, Guarantee, has_time_for_conflicts};
 use crate::executor::{START_TIME, now};
 use crate::fault::{Fault, FaultKind};
-use crate::history::{self, HoldRecord, report};
+use crate::history::{self, History, HoldRecord, report};
 use crate::scene::{Phase, Scene, StoreKind, lock_name};
 use crate::{network, redis};
 use leasehold::LossReason;
@@ -74,7 +74,7 @@ pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
         _ => return,
     };
 
-    let servers = redis::servers_that_counted(hold.token.counter()) + redis::flushed_server_count();
+    let servers = redis::servers_that_counted(hold.token.counter());
     if servers < required && !is_excused(scene, hold.job, |it| it.may_be_erased(hold, now())) {
         report(Guarantee::TokensRise, format!("#{} has a token beyond the counter", hold.job));
     }
@@ -107,9 +107,7 @@ fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
     let on_redis = redis::lease_ends(&format!("{prefix}{name}"), hold.claim);
 
     if store == StoreKind::Redlock {
-        // A server that has lost its data does not vote, which protects the hold just as well.
-        let quarantined = std::iter::repeat_n(Duration::MAX, redis::flushed_server_count());
-        return quarantined.chain(on_redis).nth(redis::shard_count(store) / 2);
+        return on_redis.get(redis::shard_count(store) / 2).copied();
     }
     on_redis.first().copied().max(network::lease_end(&name, hold.claim))
 }
@@ -144,7 +142,10 @@ fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
 /// Checks the releases that have had the time to arrive.
 pub(crate) fn check_releases(scene: &Scene) {
     let mut releases = RELEASES.take();
-    if releases.is_empty() || !has_time_for_conflicts(scene) {
+    let is_calm = |history: &mut History| {
+        history.attempts.iter().any(|it| it.job.phase == Phase::Calm && it.started.is_some())
+    };
+    if releases.is_empty() || !(has_time_for_conflicts(scene) || history::with(is_calm)) {
         return;
     }
 

@@ -99,7 +99,16 @@ impl Checker<'_> {
         let wait = waiter.started.unwrap_or(MAX_TIME)..=at;
         let name = lock_name(waiter.job.lock);
 
+        let may_expire = |other: &Attempt| {
+            let is_abandoned = self.crash_time(other).is_some()
+                || other.loss.is_some()
+                || other.detached_renewal.is_some();
+            other.started.is_some_and(|start| start < at)
+                && (is_abandoned || !other.job.options.min_hold.is_zero())
+        };
+
         self.history.expired_records.iter().any(|(at, lock)| *lock == name && wait.contains(at))
+            && self.contenders(waiter).any(may_expire)
     }
 
     fn has_two_queues(&self, attempt: &Attempt) -> bool {

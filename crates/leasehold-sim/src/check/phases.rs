@@ -35,7 +35,7 @@ impl PhaseView {
             }
         }
 
-        view.history.faults.extend(failback_attempts(scene, history));
+        view.history.faults.extend(failback_attempts(scene, &view.history));
         Some(view)
     }
 
@@ -65,13 +65,18 @@ impl PhaseView {
 }
 
 /// After a switch, the clients of a fallback pause at each full minute of the database's clock.
-fn failback_attempts(scene: &Scene, history: &History) -> impl Iterator<Item = Fault> {
+fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
+    // Epochs start at 1, and each switch begins a new one.
     let has_switched =
-        scene.store.has_fallback() && history.holds.iter().any(|hold| hold.token.epoch() > 1);
-    let minutes = if has_switched { history.end.as_secs() as u32 / 60 } else { 0 };
+        scene.store.has_fallback() && history.holds.iter().any(|it| it.token.epoch() > 1);
+    let Some(first_fault) = history.faults.iter().map(|it| it.from).min().filter(|_| has_switched)
+    else {
+        return Vec::new();
+    };
 
-    (1..=minutes)
-        .map(|minute| Fault::new(FaultKind::Unavailable, SECOND * (60 * minute - 1), SECOND))
+    let minutes = first_fault.as_secs() / 60 + 1..=history.end.as_secs() / 60;
+    let starts = minutes.map(|minute| Duration::from_secs(60 * minute - 1));
+    starts.map(|start| Fault::new(FaultKind::Unavailable, start, SECOND)).collect()
 }
 
 fn first_calm_job(scene: &Scene) -> usize {

@@ -249,11 +249,13 @@ impl Checker<'_> {
         };
 
         // A Redlock server that misses a release keeps its vote, and such votes can add up.
+        let longest_lease = self.scene.jobs.iter().map(max_blocking_time).max().unwrap_or_default();
         let fails_in_turn = self.scene.store == StoreKind::Redlock
             && self.faults().any(|it| {
                 it.kind == FaultKind::Unreachable
                     && it.server != fault.server
                     && it.from != fault.from
+                    && overlap(&(it.from..it.until + longest_lease), &period)
             });
 
         let is_harmless = self.scene.store.has_clock()

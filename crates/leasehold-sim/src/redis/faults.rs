@@ -129,7 +129,7 @@ impl Deployment {
     fn flush_keys(&mut self, id: ServerId, cause: Fault) {
         self.server_mut(id).keys = Keyspace::default();
         self.server_mut(id).start_quarantine();
-        self.flushed_shards.insert(id.shard);
+        self.flushed_shards.insert(id.shard, now());
         if self.flushed_shards.len() == self.shards.len() {
             history::record_data_loss(cause, now()..now());
         }

@@ -14,7 +14,7 @@ pub(crate) use faults::inject;
 
 use crate::executor::{START_TIME, now};
 use crate::scene::{Scene, StoreKind};
-use crate::stores::lease_in_record;
+use crate::stores::{MAX_TTL, lease_in_record};
 use cluster::{SHARDS, Slots, slot_of};
 use connection::Session;
 use keyspace::{Data, Entry, Keyspace};
@@ -22,7 +22,7 @@ use leasehold::ClaimId;
 use shard::{Server, Shard};
 use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The keys and scripts of a simulated server, for comparing it with a real one.
@@ -59,7 +59,8 @@ struct Deployment {
     sessions: BTreeMap<u64, Session>,
     /// Encoded replies and messages, by session.
     unsent: BTreeMap<u64, Vec<u8>>,
-    flushed_shards: BTreeSet<usize>,
+    /// When each shard last lost its data.
+    flushed_shards: BTreeMap<usize, Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,21 +96,19 @@ pub(crate) fn initial_shard(name: &str) -> usize {
     Slots::default().owner(slot_of(&lock_key(name)))
 }
 
-pub(crate) fn flushed_server_count() -> usize {
-    with(|redis| redis.flushed_shards.len())
-}
-
 pub(crate) fn delete_lock(name: &str) {
     with(|redis| redis.server_mut(redis.primary(0)).keys.put(&lock_key(name), None));
 }
 
-/// When a claim's lease expires on each primary that has it, latest first.
+/// Until when each primary keeps the rivals of a claim out, latest first.
 pub(crate) fn lease_ends(name: &str, claim: ClaimId) -> Vec<Duration> {
     with(|redis| {
-        let primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
-        let entries = primaries.filter_map(|server| server.keys.get(&lock_key(name), wall_clock()));
+        let end_on = |shard| {
+            let entry = redis.server(redis.primary(shard)).keys.get(&lock_key(name), wall_clock());
+            entry.and_then(|it| lease_in_entry(it, claim)).max(redis.silent_until(shard))
+        };
 
-        let mut ends: Vec<_> = entries.filter_map(|entry| lease_in_entry(entry, claim)).collect();
+        let mut ends: Vec<_> = (0..redis.shards.len()).filter_map(end_on).collect();
         ends.sort_by_key(|end| Reverse(*end));
         ends
     })
@@ -126,9 +125,12 @@ pub(crate) fn servers_that_counted(token: u64) -> usize {
     with(|redis| {
         // Redlock's servers also have a counter, for the lock that is their queue.
         let name = if redis.shards.len() > 1 { "ballots" } else { "token" };
-        let primaries = redis.shards.iter().map(|shard| &shard.servers[shard.primary]);
-        let entries = primaries.flat_map(|it| &it.keys.0).filter(|(key, _)| key.ends_with(name));
-        entries.filter(|(_, entry)| counter(entry) >= Some(token)).count()
+        let has_counted = |shard: &usize| {
+            let mut entries = redis.server(redis.primary(*shard)).keys.0.iter();
+            entries.any(|(key, entry)| key.ends_with(name) && counter(entry) >= Some(token))
+                || redis.silent_until(*shard).is_some()
+        };
+        (0..redis.shards.len()).filter(has_counted).count()
     })
 }
 
@@ -187,6 +189,12 @@ fn with<T>(f: impl FnOnce(&mut Deployment) -> T) -> T {
 }
 
 impl Deployment {
+    /// A Redlock server that has lost its data does not vote, which protects a hold just as well.
+    fn silent_until(&self, shard: usize) -> Option<Duration> {
+        let end = *self.flushed_shards.get(&shard)? + MAX_TTL;
+        (self.shards.len() > 1 && now() < end).then_some(end)
+    }
+
     fn primary(&self, shard: usize) -> ServerId {
         ServerId { shard, index: self.shards[shard].primary }
     }

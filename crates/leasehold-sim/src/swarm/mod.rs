@@ -30,7 +30,7 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
     let possible = possible_faults(&scene);
     let enabled: Vec<_> = (0..random.between(1, 4)).map(|_| random.pick(&possible)).collect();
 
-    // Each fault of a disabled kind is replaced, so that no scene becomes milder.
+    // Each fault of a disabled kind is replaced by an aimed one, whose request may never come.
     let removed = scene.faults.extract_if(.., |fault| !enabled.contains(&fault.kind)).count();
     for _ in 0..removed.max(random.between(1, 3) as usize) {
         let kind = random.pick(&enabled);
@@ -88,7 +88,7 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     );
     let length = match kind {
         Crash | DeadConnections | DeleteRecord | Flush | ForgetScripts => Duration::ZERO,
-        _ if is_message_fault => scene.round_trip * random.pick(&[1, 1, 4]),
+        _ if is_message_fault && random.percent(75) => scene.round_trip * random.pick(&[1, 1, 4]),
         Unreachable | FaultKind::Restart if scene.store.has_fallback() => {
             random.up_to(Duration::from_secs(120))
         }

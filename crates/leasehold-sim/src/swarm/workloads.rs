@@ -9,6 +9,7 @@ type Habit = fn(&mut Random, &mut Scene);
 
 pub(super) fn specialize(random: &mut Random, scene: &mut Scene) {
     choose_options(random, scene);
+    scene.keeps_handles = random.percent(70);
 
     let habits: [(u64, Habit); 4] = [
         (45, add_second_lock),

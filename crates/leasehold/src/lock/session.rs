@@ -100,7 +100,7 @@ impl ClientSession {
 
     pub(crate) fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
         (!cooldown.is_zero() && self.driver.engine().can_switch_stores()).then_some(
-            "a minimum hold time or lock delay is lost when the fallback switches stores, so a scheduled job can run twice: use the database alone for this lock",
+            "a minimum hold time or lock delay is lost when the fallback switches stores, so a scheduled job can run twice: if that matters, stop all clients and remove the fallback",
         )
     }
 

@@ -2,7 +2,8 @@
 
 use crate::support::{MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene};
 use leasehold_sim::{
-    AcquireOutcome, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind,
+    AcquireOutcome, AimedFault, Effect, Fault, FaultKind, Host, Job, LockKind, LockOptions,
+    RequestKind, Scene, StoreKind,
 };
 use std::time::Duration;
 
@@ -235,13 +236,16 @@ fn redlock_cooldown_ends_on_time_after_script_flush() {
 fn exiting_redlock_client_releases_on_server_without_scripts() {
     for seed in 0..24 {
         let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS * 5) };
-        scene.add_host(one_shot(), [Job { work: MS * 400, ..mutex(0, 0) }, mutex(5, 0)]);
-        scene.faults.push(Fault::new(FaultKind::ForgetScripts, MS * 400, Duration::ZERO));
-        scene.faults.push(on_server(1, Fault::new(FaultKind::Restart, SECOND * 4, SECOND * 60)));
+        for job in [mutex(0, 3), mutex(1, 3), mutex(12, 0)] {
+            scene.add_host(one_shot(), [job]);
+        }
 
-        let granted = run_checked(&scene).attempts[1].granted().unwrap();
+        // The first client's exit reloads every script that the second one's needs, but the release.
+        let effect = Effect::Fault(FaultKind::ForgetScripts, Duration::ZERO);
+        let delay = scene.round_trip * 2 / 3;
+        scene.aimed_faults.push(AimedFault { target: RequestKind::Release, nth: 1, delay, effect });
 
-        assert!(granted < SECOND * 10, "seed {seed}: {granted:?}");
+        assert!(run_checked(&scene).attempts[2].granted().is_some(), "seed {seed}");
     }
 }
 
