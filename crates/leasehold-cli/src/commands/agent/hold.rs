@@ -3,7 +3,7 @@
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
-use super::worker::{Ending, TicketWorker};
+use super::worker::{HoldEnd, TicketWorker};
 use crate::os::now;
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
@@ -201,7 +201,7 @@ impl AgentHold {
     /// Releases the locks. If the store does not reply, they count as held until now, by our clock.
     ///
     /// With `keep_on_failure`, a reservation is released only if its job is done.
-    pub async fn release(self, client: &Client, ending: Ending) -> ReleaseResult {
+    pub async fn release(self, client: &Client, ending: HoldEnd) -> ReleaseResult {
         let name = self.guards()[0].resource().clone();
         let is_kept = self.keeps_reservation(ending);
         let starts_cooldown = self.starts_cooldown() && !is_kept;
@@ -234,7 +234,7 @@ impl AgentHold {
     async fn end_attempt(
         mut self,
         client: &Client,
-        ending: Ending,
+        ending: HoldEnd,
         delay: Duration,
     ) -> Option<bool> {
         let remaining = self.remaining();
@@ -294,8 +294,8 @@ impl AgentHold {
         Ok(ticket)
     }
 
-    fn keeps_reservation(&self, ending: Ending) -> bool {
-        self.request.keep_on_failure && ending != Ending::Done
+    fn keeps_reservation(&self, ending: HoldEnd) -> bool {
+        self.request.keep_on_failure && ending != HoldEnd::Done
     }
 
     fn starts_cooldown(&self) -> bool {
@@ -313,14 +313,14 @@ impl AgentHold {
         let lock_delay = Duration::from_millis(self.request.lock_delay_ms);
 
         if self.worker.is_some() {
-            self.end_attempt(client, Ending::Lost, lock_delay).await;
+            self.end_attempt(client, HoldEnd::Lost, lock_delay).await;
             return;
         }
 
         if lock_delay.is_zero() {
             // Without a cooldown, dropping the guards releases the locks.
             if self.starts_cooldown() {
-                self.release(client, Ending::Lost).await;
+                self.release(client, HoldEnd::Lost).await;
             }
             return;
         }

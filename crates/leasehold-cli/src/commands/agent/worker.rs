@@ -26,7 +26,7 @@ const SHORT_WAIT_LIMIT: Duration = Duration::from_secs(1);
 
 /// How a hold ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum HoldEnd {
     /// The client has released it in time, and says that its job has succeeded.
     Done,
     /// The client has released it in time.
@@ -153,7 +153,7 @@ impl TicketWorker {
     pub async fn finish(
         self,
         reservation: DetachedLocks,
-        ending: Ending,
+        ending: HoldEnd,
         deadline: Instant,
     ) -> Result<bool, Error> {
         let mut result = self.release_reservation(&reservation).await;
@@ -182,14 +182,14 @@ impl TicketWorker {
     async fn finish_after_outage(
         mut self,
         reservation: DetachedLocks,
-        ending: Ending,
+        ending: HoldEnd,
     ) -> Result<(), Error> {
         loop {
             sleep(RETRY_DELAY).await;
 
             match self.release_reservation(&reservation).await {
                 Ok(Some(_)) => return Ok(()),
-                Ok(None) if ending == Ending::Lost => return Ok(()),
+                Ok(None) if ending == HoldEnd::Lost => return Ok(()),
                 Ok(None) => self.mutex = Some(self.lock.acquire().await?),
                 Err(error) if is_outage(&error) => {}
                 Err(error) => return Err(error),

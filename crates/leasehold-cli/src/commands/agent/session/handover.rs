@@ -6,7 +6,7 @@ use crate::commands::agent::hold::AgentHold;
 use crate::commands::agent::instance;
 use crate::commands::agent::requests::{DetachRequest, FreeRequest};
 use crate::commands::agent::responses::DetachResponse;
-use crate::commands::agent::worker::{Ending, WorkerId};
+use crate::commands::agent::worker::{HoldEnd, WorkerId};
 use crate::os::now;
 use leasehold::{ClaimState, Client, DetachedHold, Error, HoldPolicy, Instant};
 use std::rc::Rc;
@@ -81,7 +81,7 @@ impl Session {
         ttl: Option<Duration>,
     ) {
         let Some(ttl) = ttl else {
-            hold.release(&self.client(), Ending::Lost).await;
+            hold.release(&self.client(), HoldEnd::Lost).await;
             return self.outbox.fail(id, lost());
         };
 

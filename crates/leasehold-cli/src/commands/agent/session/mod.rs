@@ -18,7 +18,7 @@ use super::responses::{
     AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
     LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
-use super::worker::Ending;
+use super::worker::HoldEnd;
 use crate::os::now;
 use crate::os::peer::ClientConnection;
 use crate::output::view::{LockView, millis};
@@ -365,11 +365,11 @@ impl Session {
         hold.worker().inspect(|worker| worker.announce_exit());
 
         let ending = if remaining.is_zero() {
-            Ending::Lost
+            HoldEnd::Lost
         } else if req.done {
-            Ending::Done
+            HoldEnd::Done
         } else {
-            Ending::Released
+            HoldEnd::Released
         };
         spawn_local(async move {
             let sole_claim = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };

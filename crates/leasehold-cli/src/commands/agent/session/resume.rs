@@ -7,7 +7,7 @@ use crate::commands::agent::hold::AgentHold;
 use crate::commands::agent::requests::{AcquireRequest, ResumeRequest};
 use crate::commands::agent::responses::TICKET_BUSY;
 use crate::commands::agent::ticket::Ticket;
-use crate::commands::agent::worker::{Ending, RETRY_DELAY, TicketWorker, is_outage};
+use crate::commands::agent::worker::{HoldEnd, RETRY_DELAY, TicketWorker, is_outage};
 use crate::os::now;
 use leasehold::{Client, Error, GuardSet, Instant, LockSet, ResourceName};
 use std::rc::Rc;
@@ -106,7 +106,7 @@ impl Session {
             Some(all) if all.guards().len() == ticket.lock_count() => return Ok((all, worker)),
             Some(rest) => {
                 let rest = DetachedLocks::new(client, rest.guards(), now());
-                worker.finish(rest, Ending::Released, now()).await
+                worker.finish(rest, HoldEnd::Released, now()).await
             }
             None => worker.leave(Duration::ZERO).await,
         };
