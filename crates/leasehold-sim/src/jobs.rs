@@ -223,7 +223,9 @@ impl JobTask {
                 is_confirmed = false;
             }
         }
-        self.record(|attempt| attempt.is_release_confirmed = is_confirmed);
+        self.record(|attempt| {
+            attempt.is_release_confirmed = is_confirmed && attempt.loss.is_none()
+        });
     }
 
     /// Stops early if a lock is lost.

@@ -178,10 +178,11 @@ impl Checker<'_> {
             self.delivery_faults(host, sent..now()).all(is_elsewhere)
         };
 
-        // The lease of an expired hold is about to end, so its release gets only a brief attempt.
+        // An expired hold gets only a brief release, and a failover can restore an older state.
         let mut holds = self.history.holds.iter().filter(|hold| hold.claim == claim);
-        let has_expired = holds.any(|hold| {
+        let is_lost = holds.any(|hold| {
             matches!(self.attempt(hold).loss, Some((_, LossReason::Expired | LossReason::Ended)))
+                || self.may_be_erased(hold, sent)
         });
 
         // In a crowd, a withdrawal can lose all of its write conflicts.
@@ -189,7 +190,7 @@ impl Checker<'_> {
 
         self.history.crashes[host].is_none()
             && !is_crowd
-            && !has_expired
+            && !is_lost
             && servers.iter().any(is_reachable)
     }
 }

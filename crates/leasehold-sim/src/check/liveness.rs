@@ -229,7 +229,8 @@ impl Checker<'_> {
         let is_full = self.queue_may_overflow(self.job_count());
         let backoff = if is_full { self.max_heartbeat * 4 } else { Duration::ZERO };
         let poll_delay = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
-        backoff + poll_delay + self.slack()
+        let attempts = if super::has_time_for_conflicts(self.scene) { 1 } else { 2 };
+        backoff * attempts + poll_delay + self.slack()
     }
 
     pub(super) fn queue_may_overflow(&self, waiters: usize) -> bool {

@@ -80,9 +80,9 @@ impl Checker<'_> {
             || self.scene.store.has_fallback()
             || self.scene.jobs.iter().any(|job| !job.kind.is_mutex());
 
-        let end = other
-            .finished
-            .filter(|_| has_conflicts && !was_refused && !other.is_release_confirmed)?;
+        let end = other.finished.filter(|_| {
+            (has_conflicts || other.loss.is_some()) && !was_refused && !other.is_release_confirmed
+        })?;
         Some(end..self.end_of_leftovers(waiter, end + self.slack(), max_blocking_time(&other.job)))
     }
 
@@ -174,7 +174,12 @@ impl Checker<'_> {
             && !self.loses_data(fault)
             && fault.kind != FaultKind::DelayRequests;
 
-        if self.may_stall(attempt) {
+        // A waiter also releases a grant that it cannot use, and that release can be lost too.
+        let may_lose_release = fault.kind.is_failover() && self.loses_data(fault)
+            || self.scene.store == StoreKind::Redlock
+                && self.may_be_revoked(&attempt.job, &(fault.from..quiet));
+
+        if may_lose_release || self.may_stall(attempt) {
             max_blocking_time(&attempt.job)
         } else if matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
             && self.scene.store != StoreKind::Redlock
@@ -209,6 +214,7 @@ impl Checker<'_> {
             hold.lock == attempt.job.lock
                 && self.attempt(hold).job.kind.is_exclusive()
                 && self.attempt(hold).loss.is_none()
+                && self.crash_time(self.attempt(hold)).is_none()
                 && quiet < self.held_until(hold)
                 && !self.may_be_erased(hold, quiet)
         });

@@ -44,7 +44,43 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
         let length = scene.jobs[0].options.ttl * 4;
         scene.faults.push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, length));
     }
+    if random.percent(35) {
+        add_divergence(random, &mut scene);
+    }
     scene
+}
+
+/// Makes the servers disagree from an early grant on, so that later requests meet the difference.
+fn add_divergence(random: &mut Random, scene: &mut Scene) {
+    let can_fail_over = scene.store.has_replicas() && !migrates(scene);
+    let first = workloads::first_job(&mut scene.jobs);
+    let ttl = first.options.ttl;
+    let at_grant =
+        |nth, delay, effect| AimedFault { target: RequestKind::Grant, nth, delay, effect };
+
+    if scene.store == StoreKind::Redlock {
+        // One server misses the grant, and the others then miss a renewal or the release.
+        let length = random.pick(&[ttl / 20, ttl / 4]);
+        first.work = first.work.max(ttl);
+        scene.aimed_faults.push(at_grant(1, Duration::ZERO, Effect::RollingPartition(length)));
+    } else if can_fail_over {
+        // The replicas miss a durable grant, or several plain ones, and then take over.
+        let (nth, lag) = if first.options.is_durable { (1, Duration::ZERO) } else { (2, ttl / 4) };
+        let failover = Effect::OnAllShards(FaultKind::SplitBrain, scene.round_trip * 8);
+
+        workloads::add_second_lock(random, scene);
+        scene.aimed_faults.extend([
+            at_grant(nth, Duration::ZERO, Effect::OnAllShards(FaultKind::ReplicationLag, lag)),
+            at_grant(nth, lag, failover),
+        ]);
+    }
+}
+
+fn migrates(scene: &Scene) -> bool {
+    let is_migration =
+        |it: &AimedFault| matches!(it.effect, Effect::Fault(FaultKind::MigrateSlot, _));
+    scene.faults.iter().any(|it| it.kind == FaultKind::MigrateSlot)
+        || scene.aimed_faults.iter().any(is_migration)
 }
 
 /// A kind that is listed twice is twice as likely.
@@ -54,10 +90,11 @@ fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
     use FaultKind::{PrimaryKilled, PrimaryVanishes, ReplicationLag, Restart, RestartEmpty};
     use FaultKind::{SplitBrain, Throttle, Unavailable, Unreachable};
 
-    let migrates = scene.faults.iter().any(|fault| fault.kind == MigrateSlot);
     let of_store: &[FaultKind] = match scene.store {
         // A failover during a migration can lose keys that replicas have confirmed.
-        StoreKind::Cluster if migrates => &[MigrateSlot, MigrateSlot, ForgetScripts, Restart],
+        StoreKind::Cluster if migrates(scene) => {
+            &[MigrateSlot, MigrateSlot, ForgetScripts, Restart]
+        }
         StoreKind::Sentinel | StoreKind::Cluster => {
             &[PrimaryKilled, PrimaryVanishes, SplitBrain, SplitBrain, ReplicationLag, Restart]
         }

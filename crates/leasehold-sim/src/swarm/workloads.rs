@@ -61,7 +61,7 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
 }
 
 /// The first holder's client also takes another lock again and again.
-fn add_second_lock(random: &mut Random, scene: &mut Scene) {
+pub(super) fn add_second_lock(random: &mut Random, scene: &mut Scene) {
     let first = *first_job(&mut scene.jobs);
     let job = Job { lock: 1 - first.lock, ..short_job(scene, first) };
     let period = first.options.ttl / random.pick(&[4, 8]);
@@ -138,6 +138,6 @@ fn short_job(scene: &mut Scene, model: Job) -> Job {
     }
 }
 
-fn first_job(jobs: &mut [Job]) -> &mut Job {
+pub(super) fn first_job(jobs: &mut [Job]) -> &mut Job {
     jobs.iter_mut().min_by_key(|job| job.start).expect("a scene has jobs")
 }

@@ -236,7 +236,7 @@ fn redlock_cooldown_ends_on_time_after_script_flush() {
 fn exiting_redlock_client_releases_on_server_without_scripts() {
     for seed in 0..24 {
         let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS * 5) };
-        for job in [mutex(0, 3), mutex(1, 3), mutex(12, 0)] {
+        for job in [mutex(0, 3), Job { lock: 1, ..mutex(1, 5) }, mutex(12, 0)] {
             scene.add_host(one_shot(), [job]);
         }
 
