@@ -68,9 +68,10 @@ fn resumed_lock_leaves_no_entry_in_original_registry() {
     let dir = TestDir::new();
     let server = crate::support::server::Server::start(&dir, &[]);
     let [mut first, mut second] = [(); 2].map(|()| Agent::start(&dir, &server.url()));
+    // Each agent has a registry of its own.
     let registries = || {
-        let script = "return redis.call('HVALS', redis.call('KEYS', '*client:*')[1] or '')";
-        server.query(&format!("EVAL \"{script}\" 0"))
+        let keys = server.keys().into_iter().filter(|key| key.contains("client:"));
+        keys.map(|key| server.query(&format!("HVALS {key}"))).collect::<String>()
     };
     for request in [json!({"name": "job"}), json!({"name": "job", "permits": [1, 2]})] {
         for is_same_process in [true, false] {
