@@ -302,7 +302,16 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else { return };
         let delay = self.jitter.backoff(hold.failures, self.params.policy.heartbeat_interval() / 2);
         hold.failures += 1;
-        hold.next_renew = hold.within_max_hold(&self.params, now + delay);
+
+        // Only a renewal reports the grant. If `max_hold` ended its retries, the lock would stay
+        // taken without a holder until the lease expires.
+        let retry_at = now + delay;
+        hold.next_renew = if hold.is_reported {
+            hold.within_max_hold(&self.params, retry_at)
+        } else {
+            Some(retry_at)
+        };
+
         self.events.push_back(Event::RenewalFailed(error.clone()));
         if !hold.is_reported && error.is_permanent() {
             self.events.push_back(Event::Failed(Failed::Error(error)));

@@ -179,7 +179,7 @@ impl Checker<'_> {
             || self.scene.store == StoreKind::Redlock
                 && self.may_be_revoked(&attempt.job, &(fault.from..quiet));
 
-        if may_lose_release || self.may_stall(attempt) {
+        if may_lose_release {
             max_blocking_time(&attempt.job)
         } else if matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
             && self.scene.store != StoreKind::Redlock
@@ -193,19 +193,10 @@ impl Checker<'_> {
         }
     }
 
-    /// The renewal for a hand-off inside a client is not retried after `max_hold`.
-    fn may_stall(&self, attempt: &Attempt) -> bool {
-        attempt.job.options.max_hold.is_some()
-            && self.contenders(attempt).any(|it| self.scene.share_a_claim(&it.job, &attempt.job))
-    }
-
     /// When the leases that were left behind before `quiet` no longer block an attempt.
     fn end_of_leftovers(&self, attempt: &Attempt, quiet: Duration, lease: Duration) -> Duration {
         let expiry = self.expiry_seen_by(attempt.started, quiet, lease);
-        if attempt.job.kind == LockKind::Set
-            || self.may_stall(attempt)
-            || self.scene.store == StoreKind::Redlock
-        {
+        if attempt.job.kind == LockKind::Set || self.scene.store == StoreKind::Redlock {
             return expiry;
         }
 

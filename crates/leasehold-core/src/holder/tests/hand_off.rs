@@ -187,6 +187,23 @@ fn hand_off_renewal_backs_off_and_fails_at_deadline() {
 }
 
 #[test]
+fn renewal_for_hand_off_is_retried_past_max_hold() {
+    let policy =
+        HoldPolicy { max_hold: Some(Duration::from_millis(1)), ..HoldPolicy::with_ttl(TTL) };
+    let mut sim = TimedHolder::with_tokens(policy, 0);
+    sim.handle(Input::HandOn);
+    sim.request();
+
+    // The first wake-up is the request's timeout, and the second the end of the backoff.
+    sim.advance_to_wake();
+    sim.advance_to_wake();
+    let retry = sim.request();
+    sim.reply_renewed(retry.no, Some((20, 16)), true);
+
+    assert_eq!(sim.events().last(), Some(&Event::Granted(token(20))));
+}
+
+#[test]
 fn max_hold_restarts_at_hand_off() {
     let max_hold = HEARTBEAT_INTERVAL / 2 * 3;
     let mut sim = TimedHolder::with_tokens(
