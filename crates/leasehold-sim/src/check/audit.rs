@@ -185,12 +185,20 @@ impl Checker<'_> {
                 || self.may_be_erased(hold, sent)
         });
 
+        // A failover can also bring back the queue entry of a claim that has moved into a permit
+        // record. Once it has expired, it blocks no waiter, and it disappears with the queue.
+        let is_restored_entry =
+            self.history.data_losses.iter().any(|it| it.cause.kind.is_failover())
+                && redis::queue_entry_end(claim).is_some_and(|end| end < sent)
+                && redis::lease_ends(&release.name, claim).is_empty();
+
         // In a crowd, a withdrawal can lose all of its write conflicts.
         let is_crowd = self.scene.hosts.len() > 12 && self.queue_may_overflow(self.job_count());
 
         self.history.crashes[host].is_none()
             && !is_crowd
             && !is_lost
+            && !is_restored_entry
             && servers.iter().any(is_reachable)
     }
 }

@@ -153,6 +153,20 @@ pub(crate) fn servers_with_claim(claim: ClaimId) -> Vec<usize> {
     })
 }
 
+/// When a claim's entry in the queue of a mutex expires. `queue.lua` describes its format.
+pub(crate) fn queue_entry_end(claim: ClaimId) -> Option<Duration> {
+    let end_in = |entry: &Entry| {
+        let Data::Hash(fields) = &entry.data else { return None };
+        let until_us = fields.get(&claim.to_string())?.split(' ').nth(1)?.parse().ok()?;
+        Some(Duration::from_micros(until_us).saturating_sub(START_TIME))
+    };
+
+    with(|redis| {
+        let primaries = (0..redis.shards.len()).map(|shard| redis.server(redis.primary(shard)));
+        primaries.flat_map(|server| server.keys.0.values()).filter_map(end_in).max()
+    })
+}
+
 /// When a claim's lease expires on the replicas. `None` if they do not have it.
 pub(crate) fn replicated_lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     with(|redis| {
