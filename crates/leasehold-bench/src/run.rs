@@ -145,7 +145,7 @@ pub fn run(
         client_cpu += report.cpu;
         errors.extend(report.faults);
     }
-    let requests = kind.count_requests(&server.command_counts()?);
+    let requests = kind.count_requests(&server.command_counts()?, workload.one_key);
     let reads: f64 = server.info("stats", "total_reads_processed")?.parse()?;
     for process in processes {
         process.finish()?;

@@ -3,7 +3,7 @@
 use crate::contenders::Kind;
 use crate::stats::spread;
 use crate::suite::Results;
-use crate::table::{self, Section};
+use crate::table;
 
 const INTRODUCTION: &str = "The tables compare the Rust library with other locks on the same server. A ratio is Leasehold's throughput divided by
 the peer's. Under contention, throughput counts hand-offs to another task, so a polling task that takes the lock again does not count.
@@ -11,7 +11,10 @@ The [client benchmarks](../internals/client-benchmarks.md) compare Java with Red
 ";
 
 /// The workloads on one Redis server: the group, its description, and the peer.
-const REDIS_WORKLOADS: [(&str, &str, Kind); 6] = [
+const REDIS_WORKLOADS: [(&str, &str, Kind); 9] = [
+    ("uncontended/cross/1-tasks", "1 task, no contention", Kind::Bare),
+    ("uncontended/cross/16-tasks", "16 tasks, each with its own lock", Kind::Bare),
+    ("uncontended/cross/64-tasks", "64 tasks, each with its own lock", Kind::Bare),
     ("uncontended/cross/1-tasks", "1 task, no contention", Kind::Rslock),
     ("uncontended/cross/16-tasks", "16 tasks, each with its own lock", Kind::Rslock),
     ("uncontended/cross/64-tasks", "64 tasks, each with its own lock", Kind::Rslock),
@@ -28,8 +31,7 @@ struct Comparison {
 
 /// Returns the text that follows the page's title.
 pub fn render(results: &Results) -> String {
-    let stores = results.sections.iter().filter(|section| section.name == "stores/cross");
-    let all = compare_on_redis(results).chain(stores.flat_map(compare_on_other_stores));
+    let all = compare_on_redis(results).chain(compare_on_other_stores(results));
     let (faster, slower): (Vec<_>, Vec<_>) = all.partition(|it| it.ratio >= 1.0);
     INTRODUCTION.to_owned() + &render_table("faster", faster) + &render_table("slower", slower)
 }
@@ -45,19 +47,39 @@ fn compare_on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
         let peer = match peer {
             Kind::Rslock => "rslock",
             Kind::Rslock1 => "rslock, retrying every 1 ms",
+            _ if name.starts_with("uncontended") => "`SET NX`",
             _ => "`SET NX`, retrying every 1 ms",
         };
         Some(Comparison { workload: format!("Redis: {workload}"), peer: peer.into(), ratio })
     })
 }
 
-fn compare_on_other_stores(section: &Section) -> impl Iterator<Item = Comparison> {
-    section.rows.iter().skip(1).filter_map(|row| {
-        let [store, native, _, ratio, ..] = &row[..] else { return None };
-        let ratio = ratio.split(' ').next()?.parse().ok()?;
-        let workload = format!("{store}: 1 task, no contention");
-        Some(Comparison { workload, peer: native.clone(), ratio })
-    })
+/// An SQL database has two rows, since the flush of each commit is most of its cost.
+fn compare_on_other_stores(results: &Results) -> Vec<Comparison> {
+    let mut comparisons = Vec::new();
+
+    for row in rows_of(results, "stores/cross") {
+        let [store, native, _, ratio, ..] = row else { continue };
+        let compare = |setting: &str, ratio: &str| {
+            let workload = format!("{store}{setting}: 1 task, no contention");
+            let ratio = ratio.split(' ').next()?.parse().ok()?;
+            Some(Comparison { workload, peer: native.clone(), ratio })
+        };
+
+        let is_sql = matches!(store.as_str(), "PostgreSQL" | "MariaDB");
+        comparisons.extend(compare(if is_sql { ", without fsync" } else { "" }, ratio));
+
+        let durable =
+            rows_of(results, "databases/cross").find(|it| it[0] == *store && it[1] == "1 task");
+        comparisons.extend(durable.and_then(|row| compare(", durable commits", row.last()?)));
+    }
+    comparisons
+}
+
+/// Returns the rows of a section, without its header.
+fn rows_of<'a>(results: &'a Results, name: &'a str) -> impl Iterator<Item = &'a [String]> {
+    let sections = results.sections.iter().filter(move |section| section.name == name);
+    sections.flat_map(|section| section.rows.iter().skip(1).map(Vec::as_slice))
 }
 
 fn render_table(verdict: &str, comparisons: Vec<Comparison>) -> String {
@@ -73,6 +95,26 @@ fn render_table(verdict: &str, comparisons: Vec<Comparison>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::table::Section;
+
+    #[test]
+    fn sql_store_is_listed_with_and_without_fsync() {
+        let section = |name: &str, row: [&str; 4]| Section {
+            name: name.into(),
+            rows: vec![Vec::new(), row.map(str::to_owned).to_vec()],
+            ..Section::default()
+        };
+        let sections = vec![
+            section("stores/cross", ["MariaDB", "GET_LOCK", "9", "0.31"]),
+            section("databases/cross", ["MariaDB", "1 task", "3", "0.09"]),
+        ];
+
+        let text = render(&Results { groups: Vec::new(), sections });
+
+        for (setting, ratio) in [("without fsync", "0.31"), ("durable commits", "0.09")] {
+            assert!(text.lines().any(|it| it.contains(setting) && it.contains(ratio)), "{text}");
+        }
+    }
 
     #[test]
     fn peer_is_listed_as_faster_or_slower_by_ratio() {

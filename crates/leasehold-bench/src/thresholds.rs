@@ -42,7 +42,7 @@ pub fn check_group(runs: &GroupRuns) -> Vec<Check> {
     let parts: Vec<&str> = group.name.split('/').collect();
     let tasks = parts[2].trim_end_matches("-tasks");
     match parts[0] {
-        "uncontended" => check_uncontended(runs),
+        "uncontended" => check_uncontended(runs, tasks),
         // With many tasks the CPU is saturated, so the 0.75 µs are a larger share of each cycle.
         "observed" => {
             let min = if tasks == "1" { 0.97 } else { 0.9 };
@@ -63,16 +63,35 @@ fn min_ratio(runs: &GroupRuns, kinds: [Kind; 2], min: f64) -> Option<Check> {
     Some(Check::new(name, format!("≥ {min} ×"), table::ratio(&ratios), median >= min))
 }
 
-fn check_uncontended(runs: &GroupRuns) -> Vec<Check> {
-    let speed = min_ratio(runs, [Kind::Ours, Kind::Bare], 0.85);
-    speed.into_iter().chain(check_server_cpu(runs)).collect()
+fn check_uncontended(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
+    // A single task sends no batches, so it pays for its token in full.
+    let (min_speed, max_server_cpu) = match tasks {
+        "64" => (1.15, 0.8),
+        "16" => (1.0, 1.45),
+        _ => (0.85, 1.45),
+    };
+
+    let checks = [
+        min_ratio(runs, [Kind::Ours, Kind::Bare], min_speed),
+        check_server_cpu(runs, max_server_cpu),
+        check_lead_over_rslock(runs).filter(|_| tasks == "16"),
+    ];
+    checks.into_iter().flatten().collect()
 }
 
-fn check_server_cpu(runs: &GroupRuns) -> Option<Check> {
+fn check_server_cpu(runs: &GroupRuns, max: f64) -> Option<Check> {
     let ratios = runs.ratios(Kind::Ours, Kind::Bare, |outcome| outcome.server_cpu);
-    let passed = spread(&ratios)?.median <= 1.45;
+    let passed = spread(&ratios)?.median <= max;
     let name = format!("{}: ours against bare, server CPU", runs.group.name);
-    Some(Check::new(name, "≤ 1.45 ×".into(), table::ratio(&ratios), passed))
+    Some(Check::new(name, format!("≤ {max} ×"), table::ratio(&ratios), passed))
+}
+
+fn check_lead_over_rslock(runs: &GroupRuns) -> Option<Check> {
+    let rate = |kind| spread(&runs.values(kind, |outcome| outcome.cycles));
+    let ratio = rate(Kind::Ours)?.median / rate(Kind::Rslock)?.median;
+
+    let name = format!("{}: ours against rslock, cycles/s", runs.group.name);
+    Some(Check::new(name, "> 1 ×".into(), table::number(ratio), ratio > 1.0))
 }
 
 fn check_one_key(runs: &GroupRuns, tasks: &str) -> Vec<Check> {

@@ -4,7 +4,7 @@ use crate::executor::{now, sleep, sleep_until};
 use crate::history::{self, Attempt};
 use crate::random::Random;
 use crate::scene::{Host, Job, LOCK_NAMES, LockKind, LockOptions, Phase, Scene};
-use crate::{aim, check};
+use crate::{aim, check, redis};
 use std::time::Duration;
 
 /// In a crowd, only the first clients take part.
@@ -58,6 +58,7 @@ pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
     }
 
     aim::disarm_all();
+    redis::disarm();
     sleep_until(history::with(|history| check::end_of_faults(scene, history))).await;
     start(Phase::Recovery);
     wait_for_jobs(Phase::Recovery, Duration::MAX).await;

@@ -57,6 +57,10 @@ pub enum Control {
     UncancelledWork,
     /// A release is reported as done without asking the store.
     FakedRelease,
+    /// An interrupted batch draws its tokens before it sets its keys.
+    EarlyToken,
+    /// A client is not notified of the force-release that interrupts its batch.
+    SilentRevocation,
 }
 
 impl Control {
@@ -69,7 +73,8 @@ impl Control {
             Control::FakedRenewal => &[Guarantee::Exclusion, Guarantee::DataLossIsNoticed],
             Control::ForgottenRenewal => &[Guarantee::HolderKeepsLock],
             Control::OverlongLease => &[Guarantee::LockIsFreeInTime],
-            Control::WrappingTokens => &[Guarantee::TokensRise],
+            Control::SilentRevocation => &[Guarantee::StoreKeepsLease],
+            Control::WrappingTokens | Control::EarlyToken => &[Guarantee::TokensRise],
             Control::BusyPolling => &[Guarantee::Cost],
             Control::NoQueue => &[Guarantee::ArrivalOrder],
             Control::HiddenWaiters => &[Guarantee::BoundedOvertaking],

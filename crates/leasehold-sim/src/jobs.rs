@@ -118,7 +118,7 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
         history.interventions.push(record);
         history.interventions.len() - 1
     });
-    let name = LOCK_NAMES[lock];
+    let name = &*lock_name(lock);
     let result = match action {
         OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
         OperatorAction::Resize(limit) => client.resize(name, limit).await.map(|it| it.is_some()),

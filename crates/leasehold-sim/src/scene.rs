@@ -32,6 +32,9 @@ pub struct Scene {
     pub faults: Vec<Fault>,
     /// The faults that wait for a request.
     pub aimed_faults: Vec<AimedFault>,
+    /// Stops the first batch of claims for this long between `SET` and `INCRBY`, and
+    /// force-releases one of its locks there.
+    pub batch_interruption: Option<Duration>,
     /// The operators' requests.
     pub interventions: Vec<Intervention>,
     /// A deliberate bug in every client.
@@ -217,6 +220,7 @@ impl Scene {
             run_id_suffix: String::new(),
             keeps_handles: false,
             aimed_faults: Vec::new(),
+            batch_interruption: None,
             interventions,
             control,
         }
@@ -333,7 +337,7 @@ impl Job {
     }
 
     pub(crate) fn uses(&self, lock: usize) -> bool {
-        self.lock == lock || self.kind == LockKind::Set
+        self.lock == lock || self.kind == LockKind::Set && lock < LOCK_NAMES.len()
     }
 
     pub(crate) fn contends_with(&self, other: &Job) -> bool {

@@ -17,6 +17,7 @@ pub fn shrink(scene: Scene, guarantee: Guarantee) -> Scene {
         shrinker.remove_chunks(|scene| &mut scene.aimed_faults);
         shrinker.remove_chunks(|scene| &mut scene.interventions);
         shrinker.remove_chunks(|scene| &mut scene.jobs);
+        shrinker.try_change(|scene| scene.batch_interruption = None);
         shrinker.try_change(|scene| scene.handshake_rtts = 0);
         shrinker.try_change(|scene| {
             scene.round_trip = scene.round_trip.min(Duration::from_millis(1));

@@ -2,7 +2,8 @@
 
 use crate::keys::{Keys, Space};
 use crate::scripts::{
-    CLAIM, DETACH, FORGET, INSPECT, RAISE, RECORD_CREATE, REGISTRY, RELEASE, RENEW, Script,
+    CLAIM, DETACH, FORGET, INSPECT, RAISE, RECORD_CREATE, REGISTRY, RELEASE, RELEASE_BATCH, RENEW,
+    Script,
 };
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ResourceName, Token};
 use std::time::Duration;
@@ -54,6 +55,9 @@ impl Call {
 /// - The server loses its data. The counter is then below the floor.
 /// - An operator revokes the lock immediately. On a shared connection, that message precedes the
 ///   reply to `INCR`. Otherwise, `GET` shows that the key is gone.
+///
+/// Several claims may share one `INCRBY`. The argument holds for each of them if all `SET` come
+/// before it, all `GET` after it, and no release is sent in between.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NativeClaim<'a> {
     /// The lock's key.
@@ -69,11 +73,21 @@ pub struct NativeClaim<'a> {
 impl NativeClaim<'_> {
     /// Creates the request of `claim`. The key expires after the TTL plus the lock delay.
     pub fn new(keys: &Keys, claim: ClaimId, terms: LeaseTerms) -> NativeClaim<'_> {
+        NativeClaim::with_keys(keys.lock.clone(), &keys.counter, claim, terms)
+    }
+
+    /// Like [`NativeClaim::new`], but takes only the two keys that the request uses.
+    pub fn with_keys(
+        lock: String,
+        counter: &str,
+        claim: ClaimId,
+        terms: LeaseTerms,
+    ) -> NativeClaim<'_> {
         NativeClaim {
-            lock: keys.lock.clone(),
+            lock,
             value: lock_value(claim, terms.lock_delay),
             px_ms: ceil_millis(terms.ttl) + ceil_millis(terms.lock_delay),
-            counter: &keys.counter,
+            counter,
         }
     }
 }
@@ -81,7 +95,7 @@ impl NativeClaim<'_> {
 /// Returns the value of a lock's key while `claim` holds it and no other claim has waited. It
 /// includes the lock delay, since a release must know whether the lease itself has expired. The `+`
 /// distinguishes it from foreign clients' values, which may also be 32 digits.
-fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
+pub fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
     let mut value = String::with_capacity(48);
     value.push_str(str::from_utf8(&claim.digits()).expect("digits are ASCII"));
     value.push('+');
@@ -119,6 +133,15 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
     Call { script: &RELEASE, keys: vec![keys.lock, keys.queue, keys.places, keys.counter], args }
+}
+
+/// Releases holds that have no waiter, lock delay or cooldown. Each is a lock's key and its claim.
+/// The reply lists the positions, counted from 1, of those that need [`release`] instead.
+pub fn release_batch(holds: impl IntoIterator<Item = (String, ClaimId)>) -> Call {
+    let with_value = |(lock, claim)| (lock, lock_value(claim, Duration::ZERO));
+    let (keys, args) = holds.into_iter().map(with_value).unzip();
+
+    Call { script: &RELEASE_BATCH, keys, args }
 }
 
 /// Renews a lease, and reserves up to `tokens` spare tokens.

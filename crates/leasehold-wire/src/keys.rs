@@ -1,6 +1,7 @@
 //! Key and channel names, and the Cluster slot of a key.
 
 use leasehold_core::ResourceName;
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -93,6 +94,11 @@ impl Space {
     /// The token counter that all locks share, unless they are on a Cluster.
     pub fn counter(&self) -> &str {
         &self.counter
+    }
+
+    /// The token counter of a resource.
+    pub fn counter_of(&self, name: &ResourceName) -> Cow<'_, str> {
+        if self.is_sharded { self.keys(name).counter.into() } else { self.counter().into() }
     }
 
     /// The sorted set of clients.

@@ -16,7 +16,7 @@ mod scripts;
 
 pub use call::{
     Call, Change, ClientRegistry, Detach, HoldState, NativeClaim, claim, detach, forget, inspect,
-    raise, registry, registry_claim, registry_field, release, renew,
+    lock_value, raise, registry, registry_claim, registry_field, release, release_batch, renew,
 };
 pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, SLOTS, Space, slot};
@@ -24,7 +24,7 @@ pub use reply::{
     ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
     ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter,
 };
-pub use scripts::{ALL, Script};
+pub use scripts::{ALL, Script, scripts};
 
 #[doc(hidden)]
 pub use RegistryEntry as Listed;

@@ -20,6 +20,7 @@ macro_rules! script {
 
 pub(crate) static CLAIM: Script = script!("claim", after "queue");
 pub(crate) static RELEASE: Script = script!("release", after "queue");
+pub(crate) static RELEASE_BATCH: Script = script!("release_batch");
 pub(crate) static RENEW: Script = script!("renew");
 pub(crate) static RAISE: Script = script!("raise");
 pub(crate) static INSPECT: Script = script!("inspect");
@@ -35,7 +36,12 @@ pub(crate) static QUORUM_JOIN: Script = script!("quorum_join");
 pub(crate) static PROBE_SHARD: Script = script!("probe_shard");
 pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
-/// All scripts, for preloading.
+/// Returns all scripts, for preloading.
+pub fn scripts() -> impl Iterator<Item = &'static Script> {
+    ALL.into_iter().chain([&RELEASE_BATCH])
+}
+
+/// The scripts of version 0.3.0. The length is part of this type, so only [`scripts`] has newer ones.
 pub static ALL: [&Script; 16] = [
     &CLAIM,
     &RELEASE,
@@ -71,7 +77,7 @@ mod tests {
 
     #[test]
     fn script_headers_have_all_sections() {
-        for script in ALL {
+        for script in scripts() {
             for part in ["\n-- KEYS    1 ", "\n-- ARGV    ", "\n-- returns ", "\n-- O("] {
                 assert!(header(script).contains(part), "{} lacks {part:?}", script.name);
             }
@@ -80,7 +86,7 @@ mod tests {
 
     #[test]
     fn script_headers_list_every_key_and_argument() {
-        for script in ALL {
+        for script in scripts() {
             let (keys, args) = header(script).split_once("-- ARGV").expect("a list of arguments");
             for n in 1..20 {
                 for (table, list) in [("KEYS", keys), ("ARGV", args)] {
@@ -97,7 +103,7 @@ mod tests {
 
     #[test]
     fn scripts_do_not_build_key_names() {
-        for script in ALL {
+        for script in scripts() {
             let code: Vec<&str> =
                 script.source.lines().filter(|line| !line.trim_start().starts_with("--")).collect();
             assert!(!code.concat().contains("\\1"), "{}", script.name);

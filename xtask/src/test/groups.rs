@@ -192,7 +192,8 @@ const REDIS_VERSIONS: [(&str, Tool); 3] =
 /// Substrings of the names of tests whose subject differs between Redis versions: native releases,
 /// ACLs, out-of-memory errors, replica roles and `WAITAOF`. Only `--long` runs the other tests on
 /// every version.
-const VERSION_SPECIFIC: [&str; 7] = [
+const VERSION_SPECIFIC: [&str; 8] = [
+    "batch_keeps",
     "uncontended_cycle",
     "acl_",
     "full_memory",
@@ -237,8 +238,16 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
 
 /// Returns the groups that repeat the tests of Redis on another `server`.
 fn redis_version_groups(name: &str, server: Tool, long: bool) -> [Group; 2] {
-    let modules =
-        ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
+    let modules = [
+        "redis",
+        "redis_batches",
+        "redis_faults",
+        "redis_list",
+        "redis_queue",
+        "durable",
+        "queue",
+        "scripts",
+    ];
     let tests = Selection {
         only: if long { &[] } else { &VERSION_SPECIFIC },
         // The cluster tests set `cluster-port`, which Redis 7 introduced.

@@ -43,9 +43,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "redis_data_loss" | "redis_faults" | "redis_list" | "redis_model" | "redis_outages"
         | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
         | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
-        "registry" | "script_replies" | "agent_tickets" | "metrics_file" | "nested" | "run" => {
-            &[&[Redis]]
-        }
+        "redis_batches" | "registry" | "script_replies" | "agent_tickets" | "metrics_file"
+        | "nested" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "redis_services" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],

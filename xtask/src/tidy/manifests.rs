@@ -10,7 +10,7 @@ const RULES: [(&str, &[&str]); 7] = [
     ("crates/leasehold", &["leasehold-core", "leasehold-wire", "*"]),
     ("crates/leasehold-cli", &["leasehold", "*"]),
     ("crates/leasehold-bench", &BENCH_DEPENDENCIES),
-    ("crates/leasehold-sim", &["leasehold", "leasehold-core", "*"]),
+    ("crates/leasehold-sim", &["leasehold", "leasehold-core", "leasehold-wire", "*"]),
     (
         "xtask",
         &["leasehold-testkit", "clap", "proc-macro2", "rustix", "serde_json", "syn", "tempfile"],

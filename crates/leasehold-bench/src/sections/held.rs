@@ -24,7 +24,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
     sleep(Duration::from_secs(seconds));
     let after = worker.step("status")?;
     let (elapsed, cpu) = (started.elapsed().as_secs_f64(), server.cpu_time()? - cpu);
-    let requests = Kind::Ours.count_requests(&server.command_counts()?) as f64 / elapsed;
+    let requests = Kind::Ours.count_requests(&server.command_counts()?, false) as f64 / elapsed;
     if !options.quick {
         worker.step("release")?;
         worker.finish()?;

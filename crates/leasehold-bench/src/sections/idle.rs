@@ -68,7 +68,7 @@ fn measure_idle(
     server.query::<()>(&["CONFIG", "RESETSTAT"])?;
     let (started, client, cpu) = (Instant::now(), waiters.step("status")?.cpu, server.cpu_time()?);
     sleep(duration);
-    let requests = kind.count_requests(&server.command_counts()?);
+    let requests = kind.count_requests(&server.command_counts()?, true);
     let (client, cpu) = (waiters.step("status")?.cpu - client, server.cpu_time()? - cpu);
     let seconds = started.elapsed().as_secs_f64();
     if let Some(mut holder) = holder {

@@ -1,5 +1,6 @@
 //! TCP connections to the servers: bytes arrive in order, late or never.
 
+use super::interruption::Interruption;
 use super::resp::{Resp, take_command};
 use super::shard::ServerState;
 use super::{Deployment, ServerId, with};
@@ -117,10 +118,16 @@ async fn serve(session: u64, route: Route, mut requests: UnboundedReceiver<Segme
             break;
         }
         input.extend(bytes);
-        while let Some(args) = take_command(&mut input) {
-            let wait_reply =
-                if args[0] == "WAIT" { Some(execute_wait(session, &args).await) } else { None };
-            with(|deployment| deployment.reply(session, &args, wait_reply));
+        let commands: Vec<_> = std::iter::from_fn(|| take_command(&mut input)).collect();
+        let mut interruption = Interruption::plan(session, route.host, &commands);
+
+        for (position, args) in commands.iter().enumerate() {
+            let reply = match &mut interruption {
+                _ if args[0] == "WAIT" => Some(execute_wait(session, args).await),
+                Some(interruption) => interruption.before(position, &commands).await,
+                None => None,
+            };
+            with(|deployment| deployment.reply(session, args, reply));
         }
         with(Deployment::flush_replies);
     }

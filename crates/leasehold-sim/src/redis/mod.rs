@@ -4,6 +4,7 @@ mod cluster;
 mod commands;
 mod connection;
 mod faults;
+mod interruption;
 mod keyspace;
 mod resp;
 mod scripts;
@@ -11,7 +12,9 @@ mod shard;
 
 pub(crate) use connection::connect;
 pub(crate) use faults::inject;
+pub(crate) use interruption::disarm;
 
+use crate::controls::Control;
 use crate::executor::{START_TIME, now};
 use crate::scene::{Scene, StoreKind};
 use crate::stores::{MAX_TTL, lease_in_record};
@@ -56,6 +59,9 @@ struct Deployment {
     /// True for Redis 8.4, which releases an uncontended lock without a script.
     has_delex: bool,
     run_id_suffix: String,
+    /// See [`Scene::batch_interruption`]. `None` once it has happened.
+    batch_interruption: Option<Duration>,
+    control: Option<Control>,
     sessions: BTreeMap<u64, Session>,
     /// Encoded replies and messages, by session.
     unsent: BTreeMap<u64, Vec<u8>>,
@@ -80,6 +86,8 @@ pub(crate) fn start(scene: &Scene) {
         slots: (scene.store == StoreKind::Cluster).then(Slots::default),
         has_delex: scene.seed % 2 == 1,
         run_id_suffix: scene.run_id_suffix.clone(),
+        batch_interruption: scene.batch_interruption,
+        control: scene.control,
         ..Deployment::default()
     });
 }

@@ -47,6 +47,12 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
     if random.percent(35) {
         add_divergence(random, &mut scene);
     }
+
+    let can_batch =
+        matches!(scene.store, StoreKind::Redis | StoreKind::Sentinel | StoreKind::RedisFallback);
+    if can_batch && random.percent(40) {
+        workloads::add_burst(random, &mut scene);
+    }
     scene
 }
 

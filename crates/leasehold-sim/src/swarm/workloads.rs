@@ -1,7 +1,7 @@
 //! The options and habits that a scene's clients may have.
 
 use crate::random::Random;
-use crate::scene::{Job, JobEnd, LockKind, LockOptions, Scene};
+use crate::scene::{Host, Job, JobEnd, LockKind, LockOptions, Scene};
 use crate::stores::MAX_TTL;
 use std::time::Duration;
 
@@ -68,6 +68,22 @@ pub(super) fn add_second_lock(random: &mut Random, scene: &mut Scene) {
 
     let job = Job { timeout: Some(period), ..job };
     scene.jobs.extend((0..10).map(|number| Job { start: job.start + period * number, ..job }));
+}
+
+/// One client takes several locks at the same instant, so its requests leave in batches. Another
+/// one wants the same locks a moment later.
+pub(super) fn add_burst(random: &mut Random, scene: &mut Scene) {
+    let first = *first_job(&mut scene.jobs);
+    let job = Job { timeout: Some(first.options.ttl / 4), ..short_job(scene, first) };
+    let locks = 0..random.between(3, 6) as usize;
+    scene.jobs.extend(locks.clone().map(|lock| Job { lock, ..job }));
+
+    let start = job.start + random.up_to(scene.round_trip * 4);
+    scene.add_host(Host::default(), locks.map(|lock| Job { lock, start, ..job }));
+
+    if random.percent(50) {
+        scene.batch_interruption = Some(random.up_to(scene.round_trip * 8 + job.work * 2));
+    }
 }
 
 /// A connected client gives up acquires in their first round trips, or just as they succeed.

@@ -30,6 +30,8 @@ pub enum Restriction {
     Lua54,
     /// A command without a key, except `PING`, closes the connection, as in twemproxy.
     ClosesOnKeyless,
+    /// The reply to `HELLO` has this additional field, and `INFO` is rejected.
+    NamedInHello(&'static str),
 }
 
 /// The error of [`Restriction::NotInScripts`].
@@ -153,12 +155,20 @@ impl State {
         let mut replies = Vec::new();
         for (args, route) in pipeline.into_iter().zip(routes) {
             let is_script = args[0] == b"EVAL";
-            let reply = match (route, &mut self.lua) {
+            let mut reply = match (route, &mut self.lua) {
                 (Route::Sent(backend), _) => backend.receive()?,
                 (Route::Rejected(text), _) => format!("-{text}\r\n").into_bytes(),
                 (Route::Deferred, Some(lua)) if is_script => lua.eval(&args, &backends[0])?,
                 (Route::Deferred, _) => backends[0].request(&args)?,
             };
+            if let Restriction::NamedInHello(field) = restriction
+                && args[0] == b"HELLO"
+            {
+                // The map's length is a single digit.
+                reply[1] += 1;
+                reply.extend(format!("+{field}\r\n+1.0\r\n").bytes());
+            }
+
             if args[0] == b"SCRIPT" && reply.starts_with(b"$40\r\n") {
                 self.sources.insert(reply[5..45].to_vec(), args[2].clone());
             } else if is_script && !reply.starts_with(b"-") {
@@ -196,6 +206,9 @@ fn route<'a>(
         }
         Restriction::NotInScripts(command) if name == "EVAL" => {
             forwarded[1] = [rejection_prelude(command).as_bytes(), &args[1]].concat();
+        }
+        Restriction::NamedInHello(_) if name == "INFO" => {
+            return Ok(Route::Rejected("NOPERM no permission to run INFO"));
         }
         Restriction::Lua54 if name == "EVAL" => return Ok(Route::Deferred),
         _ => {}

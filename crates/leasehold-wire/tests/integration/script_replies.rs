@@ -9,7 +9,9 @@ use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, Reso
 use leasehold_wire::quorum::{
     Membership, QuorumKeys, VoteRequest, ballots_key, join, quorum_release, quorum_renew, vote,
 };
-use leasehold_wire::{Call, Keys, Reply, Space, claim, probe, raise, release, renew};
+use leasehold_wire::{
+    Call, Keys, Reply, Space, claim, probe, raise, release, release_batch, renew,
+};
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -128,6 +130,22 @@ fn claim_in_each_state() {
 
         assert_eq!(lock.outcome(&lock.claim(A, wait)), expected, "{value} {wait}");
     }
+}
+
+#[test]
+fn batch_releases_only_a_plain_hold() {
+    let mut lock = Lock::new();
+    let batch = release_batch([(lock.keys.lock.clone(), A)]);
+
+    for value in ["A+0", "A+H", "~A", "!A+", "B+"] {
+        lock.reset(value, "");
+
+        assert_eq!(lock.outcome(&batch), format!("1, {value} 3h"));
+    }
+
+    lock.reset("A+", "");
+    assert_eq!(lock.outcome(&batch), ", free");
+    assert_eq!(lock.outcome(&batch), "1, free");
 }
 
 #[test]

@@ -56,6 +56,8 @@ mod records;
 #[cfg(feature = "_servers")]
 mod redis;
 #[cfg(feature = "_servers")]
+mod redis_batches;
+#[cfg(feature = "_servers")]
 mod redis_data_loss;
 #[cfg(feature = "_servers")]
 mod redis_faults;

@@ -5,7 +5,7 @@ use crate::support::redis::RedisServer;
 use crate::support::redis_client::{self, TIMEOUT};
 use crate::support::scenarios::{acquire, open_error};
 use leasehold::{Client, ErrorKind, HoldPolicy, Lock, Released};
-use leasehold_core::{ClaimReply, LeaseSpan, ReqNo};
+use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, ReqNo};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis_service::{REJECTION, RedisService, Restriction};
 use std::time::Duration;
@@ -166,6 +166,46 @@ async fn proxy_may_require_auth_before_hello() {
     acquire(&client, "a").await.release().await.unwrap();
 }
 
+/// Runs hand-offs and a burst on a server with this field in `HELLO`. Returns its command statistics.
+async fn commands_on(field: &'static str) -> String {
+    let service = RedisService::start(Restriction::NamedInHello(field));
+
+    assert_hand_offs(&service.url(), "a").await;
+    let client = redis_client::Client::open(&service.url()).await;
+    client.release_together(&client.hold_together(8).await).await;
+
+    let has_batched = service.has_executed(leasehold_wire::release_batch([]).script.source);
+    assert_eq!(has_batched, field == "other_version");
+    service.shards[0].query(&["INFO", "commandstats"])
+}
+
+#[tokio::test]
+async fn dragonfly_and_garnet_get_only_what_is_safe_there() {
+    // No script calls `INCR`, so it shows a native claim.
+    for (field, claims_natively, subscribes) in [
+        ("other_version", true, true),
+        ("dragonfly_version", false, true),
+        ("garnet_version", true, false),
+    ] {
+        let commands = commands_on(field).await;
+
+        assert_eq!(commands.contains("cmdstat_incr:"), claims_natively, "{field}");
+        assert_eq!(commands.contains("cmdstat_subscribe:"), subscribes, "{field}");
+    }
+}
+
+#[tokio::test]
+async fn batches_work_behind_sharded_endpoint() {
+    for restriction in SHARDED {
+        let service = RedisService::start(restriction);
+        let client = redis_client::Client::open(&format!("{}?prefix={{a}}:", service.url())).await;
+
+        let replies = client.release_together(&client.hold_together(8).await).await;
+
+        assert!(replies.iter().all(|it| matches!(it, Ok(ReleaseReply::Released))), "{replies:?}");
+    }
+}
+
 #[tokio::test]
 async fn every_script_runs_on_lua_5_4() {
     let services = [Restriction::Lua54; 3].map(RedisService::start);
@@ -184,7 +224,10 @@ async fn every_script_runs_on_lua_5_4() {
         client.shutdown().await;
     }
 
-    for script in leasehold_wire::ALL {
+    let client = redis_client::Client::open(&services[0].url()).await;
+    client.release_together(&client.hold_together(8).await).await;
+
+    for script in leasehold_wire::scripts() {
         assert!(services[0].has_executed(script.source), "{}", script.name);
     }
 }

@@ -110,6 +110,17 @@ fn semaphore(starts_s: [u32; 3]) -> Scene {
     scene_of(starts_s.map(|at| Job { kind: LockKind::Permits(1), ..mutex(at, 60) }))
 }
 
+/// While one client's batch is interrupted, another client takes and releases the same locks.
+fn interrupted_batch() -> Scene {
+    let mut scene = Scene { batch_interruption: Some(MS * 500), ..scene_of([]) };
+
+    for start in [SECOND, SECOND + MS * 200] {
+        let job = Job::new(LockKind::Mutex, start, MS * 10);
+        scene.add_host(Host::default(), (0..6).map(|lock| Job { lock, ..job }));
+    }
+    scene
+}
+
 fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
     let long_hold = || holder_and_waiter(mutex(1, 90), |_| {});
     let crashing = Job { end: JobEnd::Crash, ..mutex(1, 1) };
@@ -124,6 +135,7 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
         (Control::ReleaseWithoutOwnerCheck, _) => {
             scene_of([mutex(1, 90), Job { timeout: Some(SECOND), ..mutex(2, 1) }, mutex(5, 1)])
         }
+        (Control::EarlyToken | Control::SilentRevocation, _) => interrupted_batch(),
         (Control::OverlongLease, _) => scene_of([crashing, mutex(5, 1)]),
         (_, Guarantee::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
         (_, Guarantee::TokensRise) => {

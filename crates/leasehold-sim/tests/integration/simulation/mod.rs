@@ -9,7 +9,7 @@ use crate::support::{
 };
 use leasehold_sim::{
     Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene,
-    SearchResult, Size, StoreKind, generate, run, run_traced,
+    SearchResult, Size, StoreKind, Timeline, generate, run, run_traced,
 };
 use std::ops::Range;
 use std::time::Duration;
@@ -21,6 +21,19 @@ fn at_least_half_of_seeds_use_redis() {
     let on_redis = SEEDS.filter(|seed| CAMPAIGN.scene(*seed).store.is_redis()).count();
 
     assert!(on_redis * 2 >= SEEDS.count(), "{on_redis}");
+}
+
+#[test]
+fn random_scenes_have_batches_and_interrupt_them() {
+    for text in ["its batch is interrupted", "release_batch"] {
+        let scenes = SEEDS.map(|seed| CAMPAIGN.scene(seed));
+        let mut bursts = scenes.filter(|scene| scene.batch_interruption.is_some());
+
+        assert!(
+            bursts.any(|it| Timeline(&it, &run_traced(&it)).to_string().contains(text)),
+            "{text}"
+        );
+    }
 }
 
 #[test]

@@ -94,7 +94,8 @@ impl RedisEngine {
             let target = Target::parse(url, &options).map_err(with_name)?;
             let (read_only, shown_url) =
                 (context.events.is_read_only(), Url::parse(url).redacted());
-            let target = Target { read_only, redacted_url: Some(shown_url), ..target };
+            let target =
+                Target { read_only, may_batch: true, redacted_url: Some(shown_url), ..target };
             let client = inbox.client_context(&target.space, &context, |_| false);
             (target.space.clone(), Servers::One(Node::new(target, client)))
         };

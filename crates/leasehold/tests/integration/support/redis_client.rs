@@ -1,5 +1,6 @@
 //! A test client that sends requests directly to the Redis engine, without the driver.
 
+use futures_util::future::join_all;
 use leasehold::conformance::Requester;
 use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
@@ -102,6 +103,22 @@ impl Client {
             ClaimReply::Granted(grant) => (claim, grant.token),
             other => panic!("{resource} must be granted, got {other:?}"),
         }
+    }
+
+    /// Acquires the locks `0`, `1` and so on. On a runtime with one thread, the first request leaves
+    /// alone, and the others in a batch.
+    pub async fn hold_together(&self, count: usize) -> Vec<(ClaimId, Token)> {
+        join_all((0..count).map(async |lock| self.hold(&lock.to_string()).await)).await
+    }
+
+    /// Releases the locks of [`Client::hold_together`].
+    pub async fn release_together(
+        &self,
+        holds: &[(ClaimId, Token)],
+    ) -> Vec<Result<ReleaseReply, Error>> {
+        let release =
+            async |lock: usize| self.release_with(&lock.to_string(), holds[lock].0, true).await;
+        join_all((0..holds.len()).map(release)).await
     }
 
     /// Sends a new claim, which must be queued. Returns its id and the number of its last request.

@@ -1,6 +1,8 @@
 //! Checks latency, connection limits, pushed messages, and slow commands.
 
 use super::server::{Denial, KEY_TTL_MS, Server, as_list, as_number, as_text, cmd};
+use crate::engines::redis::transport::features::Product;
+use crate::engines::redis::transport::handshake::hello_field;
 use crate::engines::redis::transport::script::eval_cmd;
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
@@ -185,7 +187,8 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
             let _ = sender.send(());
         }
     });
-    let (subscriber, has_pushes) = server.open_subscriber(on_push).await?;
+    let (subscriber, hello) = server.open_subscriber(on_push).await?;
+    let product = hello.map(|hello| Product::detect(|field| hello_field(&hello, field).is_some()));
     let channel = server.space().channel(server.client);
     let subscribed =
         server.request_on(&subscriber, vec![cmd(["SUBSCRIBE", &channel])]).await?.remove(0);
@@ -199,7 +202,9 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         )
         .means(impact)
     };
-    let finding = if !has_pushes {
+    let finding = if product == Some(Product::Garnet) {
+        Finding::note(id, "pushes are not used", "clients do not subscribe on Garnet").means(impact)
+    } else if product.is_none() {
         Finding::warning(
             id,
             "there are no pushes: RESP3 is not supported",

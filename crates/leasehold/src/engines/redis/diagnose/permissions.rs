@@ -320,8 +320,7 @@ mod tests {
 
     #[test]
     fn every_script_command_is_probed() {
-        let calls =
-            leasehold_wire::ALL.into_iter().flat_map(|it| it.source.split("call('").skip(1));
+        let calls = leasehold_wire::scripts().flat_map(|it| it.source.split("call('").skip(1));
         for command in calls.filter_map(|rest| rest.split('\'').next()) {
             assert!(commands().any(|tried| tried == command), "{command}");
         }

@@ -150,14 +150,13 @@ impl Server {
         }
     }
 
-    /// Opens another connection, whose pushed messages go to `on_push`. Also returns whether the
-    /// server supports pushes.
+    /// Opens another connection, whose pushed messages go to `on_push`. Also returns the reply to
+    /// `HELLO`, without which the server does not support pushes.
     pub(super) async fn open_subscriber(
         &self,
         on_push: OnPush,
-    ) -> Result<(Arc<Connection>, bool), Error> {
-        let (connection, hello) = open(&self.target, &self.runtime, on_push).await?;
-        Ok((connection, hello.is_some()))
+    ) -> Result<(Arc<Connection>, Option<Reply>), Error> {
+        open(&self.target, &self.runtime, on_push).await
     }
 
     /// Connects to one of the server's replicas, as the same user.

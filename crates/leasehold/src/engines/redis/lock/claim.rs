@@ -1,8 +1,9 @@
 //! Claim requests: native commands for a free lock, and a script for all other cases.
 
-use super::locks::{Locks, Script, SendKind, key_cmd, to_blocker};
+use super::locks::{Locks, Script, SendKind, to_blocker};
 use super::registry;
 use crate::engine::{Operation, Reply, Request};
+use crate::engines::redis::transport::batch::FirstClaim;
 use crate::engines::redis::transport::connection::{Connection, Values};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::to_replies;
@@ -12,10 +13,9 @@ use leasehold_core::{
     RequestError, ResourceName, Token,
 };
 use leasehold_wire::{
-    ClaimOutcome, HoldState, NativeClaim, NativeOutcome, Reply as WireReply, claim, counter, raise,
+    ClaimOutcome, HoldState, NativeOutcome, Reply as WireReply, claim, counter, lock_value, raise,
     release,
 };
-use redis::Cmd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Locks {
         claims.on_send(&request, &conn, now);
         let contended = claims.is_contended(&request.resource, now);
         drop(claims);
-        if options.first && !contended {
+        if options.first && !contended && conn.features().keeps_order {
             self.claim_natively(request, conn);
         } else {
             self.claim_by_script(request, options, conn, SendKind::First);
@@ -68,31 +68,33 @@ impl Locks {
     }
 
     fn claim_natively(self: &Arc<Locks>, request: Request, conn: Arc<Connection>) {
-        let keys = self.keys(&request);
-        let native = NativeClaim::new(&keys, request.claim, request.terms);
-        let mut set = Cmd::with_capacity(6, 32 + native.lock.len() + native.value.len());
-        set.arg("SET").arg(&native.lock).arg(&native.value).arg("NX").arg("PX").arg(native.px_ms);
-        let mut commands = vec![set, key_cmd("INCR", native.counter)];
-        if !conn.is_subscribed() {
-            // Without a subscription, no message would report a revocation between these commands.
-            commands.push(key_cmd("GET", &native.lock));
-        }
-        let (locks, value, deadline) = (Arc::clone(self), native.value, request.deadline);
-        let sent_on = Arc::clone(&conn);
         self.init_slot(&conn, &request.resource);
-        let on_reply = Box::new(move |values| locks.on_native_reply(request, conn, &value, values));
-        self.submit(&sent_on, &commands, deadline, on_reply);
+
+        let locks = Arc::clone(self);
+        let sent_on = Arc::clone(&conn);
+        let deadline = request.deadline;
+        let claim = FirstClaim {
+            resource: request.resource.clone(),
+            claim: request.claim,
+            terms: request.terms,
+            on_reply: Box::new(move |values, token_offset| {
+                locks.on_native_reply(request, sent_on, values, token_offset)
+            }),
+        };
+        conn.send_claim(claim, deadline);
     }
 
     fn on_native_reply(
         self: &Arc<Locks>,
         request: Request,
         conn: Arc<Connection>,
-        value: &str,
         values: Values,
+        token_offset: u64,
     ) {
+        let value = lock_value(request.claim, request.terms.lock_delay);
         let outcome =
-            to_replies(values).and_then(|replies| Ok(NativeOutcome::read(&replies, value)?));
+            to_replies(values).and_then(|replies| Ok(NativeOutcome::read(&replies, &value)?));
+
         if let Ok(NativeOutcome::Set(Err(rejection)) | NativeOutcome::Refused(rejection)) = &outcome
         {
             let error = CommandError::rejected(rejection.clone(), "SET");
@@ -104,8 +106,14 @@ impl Locks {
                 return self.redirect(script, cluster, redirect);
             }
         }
+
         match outcome {
-            Ok(NativeOutcome::Set(Ok(counter))) => self.on_granted(request, conn, counter, 0),
+            // If the counter was below the floor, no token of the batch can be trusted.
+            Ok(NativeOutcome::Set(Ok(lowest))) => match self.valid_token(&request.resource, lowest)
+            {
+                Some(_) => self.on_granted(request, conn, lowest + token_offset, 0),
+                None => self.recover_token(request, conn, None),
+            },
             Ok(NativeOutcome::Set(Err(rejection))) => {
                 self.recover_token(request, conn, Some(CommandError::rejected(rejection, "INCR")))
             }

@@ -10,7 +10,7 @@ use super::notifications::Notifications;
 use super::permits::Permits;
 use super::release::Fanout;
 use crate::engine::{EventSender, Operation, Reply, Request, map_error};
-use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply};
+use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
@@ -174,20 +174,28 @@ impl Locks {
         let (locks, conn, deadline) =
             (Arc::clone(self), Arc::clone(&script.conn), script.request.deadline);
         let resend = (kind == SendKind::Resend).then(|| script.request.clone());
-        let on_reply: OnReply =
-            Box::new(move |values| match single_reply(values, script.call.script.name) {
-                Err(error) if error.has_code("NOSCRIPT") && !by_source => {
-                    locks.run(script, SendKind::Resend, true)
-                }
-                Ok(reply) => (script.handler)(&locks, script, Ok(reply)),
-                Err(error) => match locks.servers.on_rejection(&script.conn, &error) {
-                    Some((cluster, redirect)) => locks.redirect(script, cluster, redirect),
-                    None => (script.handler)(&locks, script, Err(error)),
-                },
-            });
+        let on_reply = Box::new(move |values| locks.on_script_reply(script, values, by_source));
         match resend {
             None => self.submit(&conn, &commands, deadline, on_reply),
             Some(request) => self.resubmit(&conn, &commands, &request, on_reply),
+        }
+    }
+
+    pub(crate) fn on_script_reply(
+        self: &Arc<Locks>,
+        script: Script,
+        values: Values,
+        by_source: bool,
+    ) {
+        match single_reply(values, script.call.script.name) {
+            Err(error) if error.has_code("NOSCRIPT") && !by_source => {
+                self.run(script, SendKind::Resend, true)
+            }
+            Ok(reply) => (script.handler)(self, script, Ok(reply)),
+            Err(error) => match self.servers.on_rejection(&script.conn, &error) {
+                Some((cluster, redirect)) => self.redirect(script, cluster, redirect),
+                None => (script.handler)(self, script, Err(error)),
+            },
         }
     }
 

@@ -1,19 +1,22 @@
 //! Releases, which are sent on every connection that may still have the claim in flight.
 
 use super::claim_table::Connections;
-use super::locks::{Locks, Script, SendKind, key_cmd, reject, to_blocker};
+use super::locks::{Locks, Script, SendKind, reject, to_blocker};
 use crate::engine::{Operation, Reply, Request};
-use crate::engines::redis::transport::connection::{Connection, DeleteIfEqual};
+use crate::engines::redis::transport::batch::PlainRelease;
+use crate::engines::redis::transport::connection::{Connection, Values};
 use crate::engines::redis::transport::errors::CommandError;
-use crate::engines::redis::transport::script::single_reply;
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ReleaseMode, ReleaseReply};
-use leasehold_wire::{Call, NativeClaim, ReleaseOutcome, Reply as WireReply, release};
+use leasehold_wire::{Call, ReleaseOutcome, Reply as WireReply, release};
+use redis::Value;
 use std::iter::repeat_n;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+const NO_COOLDOWN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
 
 impl Locks {
     /// Sends the release after each claim request that has no reply yet, on that request's
@@ -25,7 +28,17 @@ impl Locks {
         mode: ReleaseMode,
         conn: Result<Arc<Connection>, Error>,
     ) -> Option<Reply> {
-        let mut conns = self.claims().on_follow_up(&request);
+        let mut claims = self.claims();
+        let mut conns = claims.on_follow_up(&request);
+
+        // A waiter marks the key only if its value has no lock delay. With a delay, a plain delete
+        // would succeed despite waiters, and skip the hand-off.
+        let is_plain = conns.is_empty()
+            && mode == NO_COOLDOWN
+            && request.terms.lock_delay.is_zero()
+            && !claims.is_contended(&request.resource, self.runtime.now());
+        drop(claims);
+
         let driver = || self.servers.node_for(self.slot(&request.resource))?.driver_conn();
         let extra = if conns.is_empty() { conn } else { driver().or(conn) };
         match extra {
@@ -33,54 +46,43 @@ impl Locks {
             Err(error) if conns.is_empty() => return reject(&request, error),
             _ => {}
         }
-        // A waiter marks the key only if its value has no lock delay. With a delay, a native delete
-        // would succeed despite waiters, and skip the hand-off.
-        let is_plain = mode == ReleaseMode::Own { keep: Duration::ZERO }
-            && request.terms.lock_delay.is_zero()
-            && !self.claims().is_contended(&request.resource, self.runtime.now());
-        match (conns.as_slice(), conns[0].delete_command()) {
-            ([conn], Some(command)) if is_plain => {
-                self.release_natively(request, Arc::clone(conn), command)
-            }
-            _ => {
-                let call = release(self.keys(&request), request.claim, mode);
-                self.release_by_script(&conns, request, call);
-            }
+
+        if is_plain {
+            self.send_plain_release(request, &conns[0]);
+        } else {
+            let call = release(self.keys(&request), request.claim, mode);
+            self.release_by_script(&conns, request, call);
         }
         None
     }
 
-    /// Deletes the lock without a script, which succeeds only if no claim has waited.
-    fn release_natively(
-        self: &Arc<Locks>,
-        request: Request,
-        conn: Arc<Connection>,
-        command: DeleteIfEqual,
-    ) {
-        let keys = self.keys(&request);
-        let native = NativeClaim::new(&keys, request.claim, request.terms);
-        let mut delete = match command {
-            DeleteIfEqual::DelIfEq => key_cmd("DELIFEQ", &native.lock),
-            DeleteIfEqual::DelEx => key_cmd("DELEX", &native.lock),
+    /// Lets the connection choose the cheapest way to release a lock that probably has no waiter.
+    fn send_plain_release(self: &Arc<Locks>, request: Request, conn: &Arc<Connection>) {
+        self.init_slot(conn, &request.resource);
+
+        let locks = Arc::clone(self);
+        let sent_on = Arc::clone(conn);
+        let deadline = request.deadline;
+        let release = PlainRelease {
+            resource: request.resource.clone(),
+            claim: request.claim,
+            on_reply: Box::new(move |values| locks.on_plain_reply(request, sent_on, values)),
         };
-        if command == DeleteIfEqual::DelEx {
-            delete.arg("IFEQ");
+        conn.send_release(release, deadline);
+    }
+
+    fn on_plain_reply(self: &Arc<Locks>, request: Request, conn: Arc<Connection>, values: Values) {
+        if let Ok([Value::Int(1)]) = values.as_deref() {
+            return finish_release(self, request, ReleaseReply::Released);
         }
-        delete.arg(native.value);
-        let call = release(keys.clone(), request.claim, ReleaseMode::Own { keep: Duration::ZERO });
-        let (locks, deadline, sent_on) = (Arc::clone(self), request.deadline, Arc::clone(&conn));
-        let on_reply = Box::new(move |values| {
-            let script = Script::new(request, conn, call, on_released);
-            match single_reply(values, "DELEX") {
-                Ok(WireReply::Int(1)) => on_released(&locks, script, Ok(WireReply::Int(1))),
-                Err(error @ (CommandError::Unknown | CommandError::NotSent)) => {
-                    on_released(&locks, script, Err(error))
-                }
-                // A waiter has arrived, the lock is lost, or the command was rejected.
-                _ => locks.run(script, SendKind::Resend, false),
-            }
-        });
-        self.submit(&sent_on, &[delete], deadline, on_reply);
+
+        let call = release(self.keys(&request), request.claim, NO_COOLDOWN);
+        let script = Script::new(request, conn, call, on_released);
+        match values.as_deref() {
+            // A waiter has arrived, the lock is lost, or the command was rejected.
+            Ok([Value::Nil]) => self.run(script, SendKind::Resend, false),
+            _ => self.on_script_reply(script, values, false),
+        }
     }
 
     fn release_by_script(self: &Arc<Locks>, conns: &Connections, request: Request, call: Call) {
@@ -124,6 +126,10 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
             return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
         }
     };
+    finish_release(locks, request, reply);
+}
+
+fn finish_release(locks: &Arc<Locks>, request: Request, reply: ReleaseReply) {
     let Operation::Release(mode) = request.operation else { return };
     match (reply, mode) {
         (ReleaseReply::Released, ReleaseMode::Own { keep }) if !keep.is_zero() => {

@@ -42,7 +42,9 @@ async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange,
     let unsupported = || Error::unsupported("the server does not track keys for this client");
     let node = locks.servers.node_for(locks.slot(resource))?;
     // A subscription proves that the server speaks RESP3, without which tracking reports nothing.
-    if !node.driver_conn()?.is_subscribed() || locks.rejects_tracking.load(Ordering::Relaxed) {
+    if !node.driver_conn()?.features().is_subscribed
+        || locks.rejects_tracking.load(Ordering::Relaxed)
+    {
         return Err(unsupported());
     }
     // Avoid the connection for renewals: some Redis versions put invalidations inside a reply.

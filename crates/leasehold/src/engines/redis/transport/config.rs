@@ -154,6 +154,8 @@ pub(crate) struct Target {
     pub(crate) db: u32,
     pub(crate) space: Space,
     pub(crate) in_cluster: bool,
+    /// False for the nodes of a Cluster and the servers of Redlock.
+    pub(crate) may_batch: bool,
     pub(crate) read_only: bool,
     /// The user's URL without its login, for messages. `None` if it names other servers too.
     pub(crate) redacted_url: Option<String>,
@@ -226,6 +228,7 @@ impl Target {
             db: parse_database(&url, &db)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             in_cluster: false,
+            may_batch: false,
             read_only: false,
             redacted_url: None,
         })

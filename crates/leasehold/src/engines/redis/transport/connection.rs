@@ -3,10 +3,14 @@
 //! `send` adds a request to a buffer and returns. The connection's task writes all buffered
 //! requests at once, reads replies, and gives each reply to the oldest request that has none.
 
+use super::batch::{Batch, Delivery, FirstClaim, PlainRelease};
+use super::features::ServerFeatures;
+use super::request_queue::{RequestQueue, Timing};
 use super::socket::Socket;
 use crate::engine::changes::{NextChange, Subscribers};
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
+use leasehold_wire::Space;
 use redis::{Cmd, Parser, PushInfo, PushKind, Value};
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
@@ -21,9 +25,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
-
-/// Beyond this, the server has evidently stopped reading, and new requests are rejected.
-const MAX_UNSENT_BYTES: usize = 16 << 20;
 
 /// How long reads may pause while a reply is overdue, if data has arrived since its request.
 const MAX_READ_GAP: Duration = Duration::from_secs(1);
@@ -64,15 +65,6 @@ impl DeadlineWatch {
     }
 }
 
-/// The server's command that deletes a key only if it has a certain value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeleteIfEqual {
-    /// `DELIFEQ key value`: Valkey 9.
-    DelIfEq,
-    /// `DELEX key IFEQ value`: Redis 8.4.
-    DelEx,
-}
-
 /// A connection. It lasts until either side closes it, or it is dropped.
 pub(crate) struct Connection(Arc<Shared>);
 
@@ -89,12 +81,11 @@ struct Shared {
     watch: Arc<DeadlineWatch>,
     /// False if only the connection's own task may use the socket.
     shared_socket: bool,
-    subscribed: AtomicBool,
     /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
     garbled: AtomicBool,
     run_id: OnceLock<String>,
-    delete_command: OnceLock<DeleteIfEqual>,
+    features: OnceLock<ServerFeatures>,
     close_reason: OnceLock<&'static str>,
     /// The Cluster slots for which a request was sent on this connection.
     used_slots: Mutex<FxHashSet<Option<u16>>>,
@@ -106,28 +97,6 @@ struct Io {
     socket: Box<dyn Socket>,
     parser: Parser,
     outgoing: Vec<u8>,
-}
-
-#[derive(Default)]
-struct RequestQueue {
-    closed: bool,
-    /// Encoded requests that no write has taken yet.
-    unsent: Vec<u8>,
-    /// The earliest deadline of the unsent requests.
-    unsent_deadline: Option<Instant>,
-    /// Requests without a complete reply, oldest first.
-    pending: VecDeque<PendingRequest>,
-    /// Wakes the connection's task. `None` while the task runs.
-    waker: Option<Waker>,
-}
-
-struct PendingRequest {
-    deadline: Instant,
-    /// The value of `reads` when the request was sent.
-    reads: u64,
-    command_count: usize,
-    values: Vec<Value>,
-    on_reply: OnReply,
 }
 
 impl Connection {
@@ -142,23 +111,18 @@ impl Connection {
         on_push: OnPush,
     ) -> Arc<Connection> {
         let io = Mutex::new(Some(Io { socket, parser: Parser::new(), outgoing: Vec::new() }));
-        let (queue, reads, closed) =
-            (Mutex::default(), AtomicU64::new(0), CancellationToken::new());
-        let (subscribed, garbled) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (tolerance_us, run_id) = (AtomicU64::new(0), OnceLock::new());
         let shared = Arc::new(Shared {
             io,
-            queue,
-            reads,
+            queue: Mutex::default(),
+            reads: AtomicU64::new(0),
             last_reads: Mutex::new((0, watch.runtime.now())),
-            closed,
+            closed: CancellationToken::new(),
             watch,
             shared_socket,
-            subscribed,
-            tolerance_us,
-            garbled,
-            run_id,
-            delete_command: OnceLock::new(),
+            tolerance_us: AtomicU64::new(0),
+            garbled: AtomicBool::new(false),
+            run_id: OnceLock::new(),
+            features: OnceLock::new(),
             close_reason: OnceLock::new(),
             used_slots: Mutex::default(),
             trackers: Subscribers::default(),
@@ -182,25 +146,51 @@ impl Connection {
         deadline: Instant,
         on_reply: OnReply,
     ) -> Result<(), OnReply> {
-        let values = Vec::with_capacity(commands.len());
-        let mut queue = self.0.queue.locked();
-        if queue.closed || queue.unsent.len() > MAX_UNSENT_BYTES {
-            return Err(on_reply);
-        }
-        commands.iter().for_each(|command| command.write_packed_command(&mut queue.unsent));
-        queue.unsent_deadline =
-            Some(queue.unsent_deadline.map_or(deadline, |earliest| earliest.min(deadline)));
-        let reads = self.0.reads.load(Ordering::Relaxed);
-        queue.pending.push_back(PendingRequest {
-            deadline,
-            reads,
-            command_count: commands.len(),
-            values,
-            on_reply,
+        self.enqueue(on_reply, deadline, |queue, on_reply, timing| {
+            queue.push(commands, timing, on_reply)
+        })
+    }
+
+    /// Sends a claim, which may share its commands with the others in the same write.
+    pub(crate) fn send_claim(&self, claim: FirstClaim, deadline: Instant) {
+        let sent = self.enqueue(claim, deadline, |queue, claim, timing| {
+            queue.push_to_batch(timing, |batch| batch.claims.push(claim));
         });
-        let write_now = queue.pending.len() == 1 && self.0.shared_socket;
+
+        if let Err(claim) = sent {
+            (claim.on_reply)(Err(NoReply::NotSent), 0);
+        }
+    }
+
+    /// Sends a release, which may share its script with the others in the same write.
+    pub(crate) fn send_release(&self, release: PlainRelease, deadline: Instant) {
+        let sent = self.enqueue(release, deadline, |queue, release, timing| {
+            queue.push_to_batch(timing, |batch| batch.releases.push(release));
+        });
+
+        if let Err(release) = sent {
+            (release.on_reply)(Err(NoReply::NotSent));
+        }
+    }
+
+    /// Adds a request with `push`, and has it written. Returns it if the queue rejects it.
+    fn enqueue<R>(
+        &self,
+        request: R,
+        deadline: Instant,
+        push: impl FnOnce(&mut RequestQueue, R, Timing),
+    ) -> Result<(), R> {
+        let mut queue = self.0.queue.locked();
+        if !queue.accepts_requests() {
+            return Err(request);
+        }
+        let reads = self.0.reads.load(Ordering::Relaxed);
+        push(&mut queue, request, Timing { deadline, reads });
+
+        let write_now = queue.has_lone_request() && self.0.shared_socket;
         let waker = if write_now { queue.waker.clone() } else { queue.waker.take() };
         drop(queue);
+
         self.0.watch.start();
         let Some(waker) = waker else { return Ok(()) };
         if !(write_now && self.try_write_inline(&waker)) {
@@ -240,8 +230,7 @@ impl Connection {
 
     /// The earliest time at which the connection counts as stalled; `None` if nothing is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let earliest =
-            self.0.queue.locked().pending.iter().map(|pending| pending.deadline).min()?;
+        let earliest = self.0.queue.locked().timings().map(|pending| pending.deadline).min()?;
         Some(earliest + self.tolerance())
     }
 
@@ -254,7 +243,7 @@ impl Connection {
         }
         let is_idle = now.since(last.1) >= MAX_READ_GAP;
         let queue = self.0.queue.locked();
-        queue.pending.iter().any(|pending| {
+        queue.timings().any(|pending| {
             pending.deadline + tolerance <= now && (is_idle || pending.reads == reads)
         })
     }
@@ -276,27 +265,19 @@ impl Connection {
             .store(4 * u64::try_from(round_trip.as_micros()).unwrap_or(0), Ordering::Relaxed);
     }
 
-    pub(crate) fn set_subscribed(&self, subscribed: bool) {
-        self.0.subscribed.store(subscribed, Ordering::Relaxed);
+    /// Completes the handshake, which calls this once.
+    pub(crate) fn prepare_for_locks(&self, space: Space, features: ServerFeatures) {
+        let _ = self.0.features.set(features);
+        self.0.queue.locked().batch = Some(Batch::new(space, features));
     }
 
-    /// True if messages for this client arrive on this connection, in order with its replies.
-    pub(crate) fn is_subscribed(&self) -> bool {
-        self.0.subscribed.load(Ordering::Relaxed)
+    pub(crate) fn features(&self) -> ServerFeatures {
+        self.0.features.get().copied().unwrap_or_default()
     }
 
     /// Completes when the server reports a change to a tracked key, or the connection closes.
     pub(crate) fn next_invalidation(&self, key: &str) -> NextChange {
         self.0.trackers.subscribe(key)
-    }
-
-    pub(crate) fn set_delete_command(&self, command: DeleteIfEqual) {
-        // The handshake sets it once.
-        let _ = self.0.delete_command.set(command);
-    }
-
-    pub(crate) fn delete_command(&self) -> Option<DeleteIfEqual> {
-        self.0.delete_command.get().copied()
     }
 
     /// Returns true on the first call for a slot.
@@ -376,14 +357,11 @@ impl Shared {
 
     fn close(&self) {
         drop(self.io.locked().take());
-        let queue = std::mem::replace(
-            &mut *self.queue.locked(),
-            RequestQueue { closed: true, ..RequestQueue::default() },
-        );
+        let queue = self.queue.locked().close();
+
         self.closed.cancel();
         self.trackers.notify_all();
-        queue.pending.into_iter().for_each(|pending| (pending.on_reply)(Err(NoReply::Unknown)));
-        queue.waker.into_iter().for_each(Waker::wake);
+        queue.fail();
     }
 }
 
@@ -398,17 +376,8 @@ impl Io {
     fn poll_write(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             if self.outgoing.is_empty() {
-                let mut queue = shared.queue.locked();
-                // The runtime was blocked past a deadline. A claim sent now could arrive after its
-                // own release on another connection.
-                if queue
-                    .unsent_deadline
-                    .is_some_and(|deadline| deadline <= shared.watch.runtime.now())
-                {
-                    return Poll::Ready(Err(ErrorKind::TimedOut.into()));
-                }
-                queue.unsent_deadline = None;
-                std::mem::swap(&mut self.outgoing, &mut queue.unsent);
+                let now = || shared.watch.runtime.now();
+                shared.queue.locked().take_unsent(&mut self.outgoing, now)?;
             }
             let socket = Pin::new(&mut self.socket);
             if self.outgoing.is_empty() {
@@ -466,7 +435,7 @@ struct ConnectionTask {
     shared: Arc<Shared>,
     on_push: OnPush,
     /// Requests whose replies are complete but not delivered yet.
-    completed: VecDeque<PendingRequest>,
+    completed: VecDeque<Delivery>,
     yielded: bool,
 }
 
@@ -500,8 +469,8 @@ impl ConnectionTask {
 
     fn deliver(&mut self, max: usize) {
         for _ in 0..max {
-            let Some(pending) = self.completed.pop_front() else { return };
-            (pending.on_reply)(Ok(pending.values));
+            let Some(delivery) = self.completed.pop_front() else { return };
+            delivery.run();
         }
     }
 
@@ -509,7 +478,7 @@ impl ConnectionTask {
     fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<PushInfo>>> {
         let shared = &*self.shared;
         let mut queue = shared.queue.locked();
-        if !queue.unsent.is_empty() && queue.pending.len() > 1 {
+        if queue.has_unsent() && !queue.has_lone_request() {
             // Let other tasks add their requests, so that all are sent in one write.
             ready!(poll_yield(&mut self.yielded, cx));
         }
@@ -528,12 +497,7 @@ impl ConnectionTask {
                     pushes.push(PushInfo { kind, data })
                 }
                 Poll::Ready(Ok(value)) => {
-                    let mut queue = shared.queue.locked();
-                    let oldest = queue.pending.front_mut().ok_or(ErrorKind::InvalidData)?;
-                    oldest.values.push(value);
-                    if oldest.values.len() == oldest.command_count {
-                        self.completed.extend(queue.pending.pop_front());
-                    }
+                    shared.queue.locked().on_value(value, &mut self.completed)?;
                 }
                 end => break end,
             }
@@ -564,6 +528,7 @@ fn is_reply(kind: &PushKind) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::request_queue::MAX_UNSENT_BYTES;
     use super::*;
     use std::sync::mpsc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};

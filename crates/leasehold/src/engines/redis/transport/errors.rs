@@ -5,7 +5,7 @@ use super::connection::NoReply;
 use super::shards;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use leasehold_wire::{ALL, Malformed, Reply, Space};
+use leasehold_wire::{Malformed, Reply, Space, scripts};
 use redis::Value;
 use std::io;
 use std::sync::Arc;
@@ -269,7 +269,7 @@ fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space)
 
 /// Returns the command that is actually sent: `EVALSHA` for a script's name.
 fn wire_command(name: &'static str) -> &'static str {
-    if ALL.iter().any(|script| script.name == name) { "EVALSHA" } else { name }
+    if scripts().any(|script| script.name == name) { "EVALSHA" } else { name }
 }
 
 pub(crate) fn to_reply(value: Value) -> Reply {

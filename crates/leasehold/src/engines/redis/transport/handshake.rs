@@ -1,8 +1,9 @@
 //! The handshake of a connection: login, protocol, scripts, token counter and subscription.
 
 use super::config::{Address, Target};
-use super::connection::{Connection, DeadlineWatch, DeleteIfEqual, OnPush};
+use super::connection::{Connection, DeadlineWatch, OnPush};
 use super::errors::CommandError;
+use super::features::{DeleteIfEqual, Product, ServerFeatures};
 use super::node::{NodeEvent, Subscriber};
 use super::script::{eval_cmd, to_replies};
 use super::{shards, socket};
@@ -10,7 +11,7 @@ use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::runtime::Runtime;
 use leasehold_core::Instant;
-use leasehold_wire::{ALL, Call, Reply, counter, probe, raise, slot};
+use leasehold_wire::{Call, Reply, counter, probe, raise, scripts, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};
 use std::io;
 use std::net::SocketAddr;
@@ -162,32 +163,47 @@ impl Handshaker<'_> {
         subscriber: Option<&Subscriber>,
     ) -> Result<Handshake, CommandError> {
         self.check_mode(hello.as_ref())?;
-        let version = hello.as_ref().and_then(|hello| hello_field(hello, "version"));
+
+        // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
         let mut requests = vec![command(&["INFO", "server"]), command(&["INFO", "memory"])];
-        requests.extend(ALL.iter().map(|script| command(&["SCRIPT", "LOAD", script.source])));
-        requests.push(command(&["COMMAND", "INFO", "DELIFEQ", "DELEX"]));
+        requests.extend(scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
+        requests.push(command(&DeleteIfEqual::QUERY));
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
         let mut results = self.send(&requests).await?;
-        // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
+
         let selected = results.pop().unwrap_or(Reply::Nil);
         if matches!(selected, Reply::Error(..)) && self.target.db != 0 {
             return Err(self.select_error(selected));
         }
-        // Servers without these commands always release by script.
-        if let Some(Reply::List(infos)) = results.pop() {
-            let commands = infos.iter().zip([DeleteIfEqual::DelIfEq, DeleteIfEqual::DelEx]);
-            let found = commands.into_iter().find(|(info, _)| matches!(info, Reply::List(_)));
-            found.into_iter().for_each(|(_, command)| self.connection.set_delete_command(command));
+        let delete_command = results.pop().and_then(DeleteIfEqual::from_reply);
+
+        let in_hello = |field: &str| hello_field(hello.as_ref()?, field);
+        let in_info = |field: &str| info_field(&results[0], field);
+        check_version(in_hello("version").or(in_info("redis_version")).as_deref())?;
+        if let Some(run_id) = in_info("run_id") {
+            self.connection.set_run_id(run_id);
         }
-        check_version(version.as_deref().or(info_field(&results[0], "redis_version").as_deref()))?;
-        info_field(&results[0], "run_id").into_iter().for_each(|id| self.connection.set_run_id(id));
+        let product = Product::detect(|field| in_hello(field).or(in_info(field)).is_some());
+        let is_cluster_node = in_hello("mode").is_some_and(|mode| mode == "cluster");
+
+        // This also rejects a proxy that spreads the keys over shards, so no batch crosses them.
         let should_raise = !self.target.in_cluster && !self.target.read_only;
         let counter = if should_raise { Some(self.raise_counter().await?) } else { None };
+
+        let can_subscribe = hello.is_some() && product != Product::Garnet;
         let subscribed = match subscriber {
-            Some(subscriber) if hello.is_some() => self.subscribe(&subscriber.channel).await?,
+            Some(subscriber) if can_subscribe => self.subscribe(&subscriber.channel).await?,
             _ => false,
         };
-        self.connection.set_subscribed(subscribed);
+
+        let features = ServerFeatures {
+            keeps_order: product != Product::Dragonfly,
+            may_batch: self.target.may_batch && product == Product::Redis && !is_cluster_node,
+            is_subscribed: subscribed,
+            delete_command,
+        };
+        self.connection.prepare_for_locks(self.target.space.clone(), features);
+
         Ok(Handshake { counter, subscribed, warnings: eviction_warnings(&results[1]) })
     }
 
@@ -362,7 +378,7 @@ pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn hello_field(reply: &Reply, field: &str) -> Option<String> {
+pub(crate) fn hello_field(reply: &Reply, field: &str) -> Option<String> {
     let Reply::List(items) = reply else { return None };
     items.chunks(2).find_map(|pair| match pair {
         [Reply::Bytes(key), Reply::Bytes(value)] if key == field.as_bytes() => {

@@ -1,12 +1,15 @@
 //! Connections to Redis: one server, Sentinel or a Cluster.
 
+pub(super) mod batch;
 pub(super) mod cluster;
 pub(super) mod config;
 pub(super) mod confirmations;
 pub(super) mod connection;
 pub(super) mod errors;
+pub(super) mod features;
 pub(super) mod handshake;
 pub(super) mod node;
+mod request_queue;
 pub(super) mod script;
 pub(super) mod sentinel;
 pub(super) mod servers;

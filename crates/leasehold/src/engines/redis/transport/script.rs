@@ -2,14 +2,14 @@
 
 use super::connection::Values;
 use super::errors::{CommandError, to_reply};
-use leasehold_wire::{ALL, Call, Reply};
+use leasehold_wire::{Call, Reply, scripts};
 use redis::Cmd;
 use rustc_hash::FxHashMap;
 use std::sync::LazyLock;
 
 /// The SHA-1 of each script, by name.
 static HASHES: LazyLock<FxHashMap<&'static str, String>> = LazyLock::new(|| {
-    ALL.iter()
+    scripts()
         .map(|script| (script.name, redis::Script::new(script.source).get_hash().to_owned()))
         .collect()
 });

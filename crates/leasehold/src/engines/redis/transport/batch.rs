@@ -1,0 +1,250 @@
+//! Combines the native claims and plain releases that leave in one write.
+//!
+//! A batch is encoded in this order, on which the safety argument of [`NativeClaim`] depends:
+//!
+//! ```text
+//! EVALSHA release_batch …     all releases
+//! SET lock value NX PX ttl    for each claim
+//! INCRBY counter claims       one token for each claim
+//! GET lock                    for each claim, unless the connection is subscribed
+//! ```
+
+use super::connection::{OnReply, Values};
+use super::features::{DeleteIfEqual, ServerFeatures};
+use super::script::eval_cmd;
+use leasehold_core::{ClaimId, LeaseTerms, ReleaseMode, ResourceName};
+use leasehold_wire::{NativeClaim, Space, lock_value, release, release_batch};
+use redis::{Cmd, Value};
+use std::time::Duration;
+
+/// Keeps a script short, since it blocks the server. Larger batches would save almost nothing.
+const MAX_BATCH_SIZE: usize = 64;
+
+/// The first request of a claim.
+pub(crate) struct FirstClaim {
+    pub(crate) resource: ResourceName,
+    pub(crate) claim: ClaimId,
+    pub(crate) terms: LeaseTerms,
+    pub(crate) on_reply: OnClaimReply,
+}
+
+/// Receives the replies as if the claim had been sent alone, but with the lowest token of its batch.
+/// The second argument is what the claim adds to that token.
+pub(crate) type OnClaimReply = Box<dyn FnOnce(Values, u64) + Send>;
+
+/// The release of a hold without a lock delay or a cooldown.
+///
+/// It overtakes the claims in its batch, so its own claim must have no request in flight.
+pub(crate) struct PlainRelease {
+    pub(crate) resource: ResourceName,
+    pub(crate) claim: ClaimId,
+    /// Receives a reply of the release script, or `Nil` if that script must still be called.
+    pub(crate) on_reply: OnReply,
+}
+
+/// The requests that wait for the replies to some consecutive commands.
+pub(super) enum Recipients {
+    One(OnReply),
+    Claims(Vec<FirstClaim>),
+    NativeRelease(OnReply),
+    Releases(Vec<PlainRelease>),
+}
+
+/// A reply that is ready for its request.
+pub(super) enum Delivery {
+    Plain(OnReply, Values),
+    Claim(OnClaimReply, Values, u64),
+}
+
+impl Delivery {
+    pub(super) fn run(self) {
+        match self {
+            Delivery::Plain(on_reply, values) => on_reply(values),
+            Delivery::Claim(on_reply, values, token_offset) => on_reply(values, token_offset),
+        }
+    }
+}
+
+/// The claims and releases of a connection that are not encoded yet.
+pub(super) struct Batch {
+    pub(super) claims: Vec<FirstClaim>,
+    pub(super) releases: Vec<PlainRelease>,
+    space: Space,
+    features: ServerFeatures,
+    script: ScriptState,
+    /// Reused for each command, which saves two allocations.
+    command: Cmd,
+}
+
+/// What the last reply has shown about `release_batch.lua`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ScriptState {
+    Cached,
+    Missing,
+    Rejected,
+}
+
+impl Batch {
+    pub(super) fn new(space: Space, features: ServerFeatures) -> Batch {
+        Batch {
+            claims: Vec::new(),
+            releases: Vec::new(),
+            space,
+            features,
+            script: ScriptState::Cached,
+            command: Cmd::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.claims.len() + self.releases.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        !self.features.may_batch || self.len() >= MAX_BATCH_SIZE
+    }
+
+    /// Moves the requests to `output`. Calls `expect` with each number of commands and their
+    /// recipients, in the order of the replies.
+    pub(super) fn encode(
+        &mut self,
+        output: &mut Vec<u8>,
+        mut expect: impl FnMut(usize, Recipients),
+    ) {
+        let releases = std::mem::take(&mut self.releases);
+        let uses_script =
+            self.features.delete_command.is_none() && self.script != ScriptState::Rejected;
+
+        if releases.len() > 1 && uses_script {
+            let holds = releases.iter().map(|it| (self.space.lock(&it.resource), it.claim));
+            eval_cmd(&release_batch(holds), self.script == ScriptState::Missing)
+                .write_packed_command(output);
+            expect(1, Recipients::Releases(releases));
+        } else {
+            for release in releases {
+                expect(1, self.encode_release(release, output));
+            }
+        }
+
+        if !self.claims.is_empty() {
+            let command_count = self.encode_claims(output);
+            expect(command_count, Recipients::Claims(std::mem::take(&mut self.claims)));
+        }
+    }
+
+    fn encode_release(&mut self, request: PlainRelease, output: &mut Vec<u8>) -> Recipients {
+        let PlainRelease { resource, claim, on_reply } = request;
+
+        let Some(delete_command) = self.features.delete_command else {
+            let mode = ReleaseMode::Own { keep: Duration::ZERO };
+            eval_cmd(&release(self.space.keys(&resource), claim, mode), false)
+                .write_packed_command(output);
+            return Recipients::One(on_reply);
+        };
+
+        let lock = self.space.lock(&resource);
+        let command = match delete_command {
+            DeleteIfEqual::DelIfEq => restart(&mut self.command, "DELIFEQ", &lock),
+            DeleteIfEqual::DelEx => restart(&mut self.command, "DELEX", &lock).arg("IFEQ"),
+        };
+        command.arg(lock_value(claim, Duration::ZERO)).write_packed_command(output);
+        Recipients::NativeRelease(on_reply)
+    }
+
+    /// Returns the number of commands.
+    fn encode_claims(&mut self, output: &mut Vec<u8>) -> usize {
+        let Batch { claims, space, command, .. } = self;
+        // Only a Cluster has several counters, and there each claim is sent alone.
+        let counter = space.counter_of(&claims[0].resource);
+
+        for FirstClaim { resource, claim, terms, .. } in claims.iter() {
+            let native = NativeClaim::with_keys(space.lock(resource), &counter, *claim, *terms);
+            let set = restart(command, "SET", &native.lock).arg(&native.value);
+            set.arg("NX").arg("PX").arg(native.px_ms).write_packed_command(output);
+        }
+
+        let increment = match claims.len() {
+            1 => restart(command, "INCR", &counter),
+            count => restart(command, "INCRBY", &counter).arg(count),
+        };
+        increment.write_packed_command(output);
+        if self.features.is_subscribed {
+            return claims.len() + 1;
+        }
+
+        // Without a subscription, no message would report a revocation before the increment.
+        for claim in claims.iter() {
+            restart(command, "GET", &space.lock(&claim.resource)).write_packed_command(output);
+        }
+        claims.len() * 2 + 1
+    }
+
+    /// Keeps later batches from failing in the same way, which costs each release a round trip.
+    pub(super) fn on_script_reply(&mut self, reply: &Value) {
+        self.script = match reply {
+            Value::ServerError(error) => match error.code() {
+                "NOSCRIPT" => ScriptState::Missing,
+                "CROSSSLOT" | "ERR" | "NOPERM" => ScriptState::Rejected,
+                _ => self.script,
+            },
+            _ => ScriptState::Cached,
+        };
+    }
+}
+
+fn restart<'a>(command: &'a mut Cmd, name: &str, key: &str) -> &'a mut Cmd {
+    command.clear();
+    command.arg(name).arg(key)
+}
+
+impl Recipients {
+    /// Gives each request its part of the replies. If those are lost, each gets that error.
+    pub(super) fn split(self, values: Values, mut deliver: impl FnMut(Delivery)) {
+        match self {
+            Recipients::One(on_reply) => deliver(Delivery::Plain(on_reply, values)),
+            Recipients::NativeRelease(on_reply) => {
+                let own = values.map(|values| release_reply(values[0] == Value::Int(1)));
+                deliver(Delivery::Plain(on_reply, own));
+            }
+            Recipients::Claims(claims) => {
+                let count = claims.len();
+
+                for (index, claim) in claims.into_iter().enumerate() {
+                    let own = part_of(&values, |values| claim_replies(values, index, count));
+                    deliver(Delivery::Claim(claim.on_reply, own, index as u64));
+                }
+            }
+            Recipients::Releases(releases) => {
+                for (position, release) in (1..).zip(releases) {
+                    let own = part_of(&values, |values| match &values[0] {
+                        Value::Array(skipped) => {
+                            release_reply(!skipped.contains(&Value::Int(position)))
+                        }
+                        _ => release_reply(false),
+                    });
+                    deliver(Delivery::Plain(release.on_reply, own));
+                }
+            }
+        }
+    }
+}
+
+fn part_of(values: &Values, select: impl FnOnce(&[Value]) -> Vec<Value>) -> Values {
+    values.as_deref().map(select).map_err(|error| *error)
+}
+
+fn release_reply(is_released: bool) -> Vec<Value> {
+    vec![if is_released { Value::Int(1) } else { Value::Nil }]
+}
+
+/// Selects the replies for one of `count` claims.
+fn claim_replies(values: &[Value], index: usize, count: usize) -> Vec<Value> {
+    let lowest_token = match &values[count] {
+        Value::Int(highest) => Value::Int(highest.saturating_sub(count as i64 - 1)),
+        error => error.clone(),
+    };
+
+    let mut replies = vec![values[index].clone(), lowest_token];
+    replies.extend(values.get(count + 1 + index).cloned());
+    replies
+}
