@@ -430,6 +430,9 @@ impl Read for Reader<'_, '_> {
     }
 }
 
+/// Woken tasks often send their next request at once. Waking fewer would make those batches small.
+const MIN_DELIVERIES_PER_WRITE: usize = 8;
+
 /// Writes requests and delivers replies until the connection closes.
 struct ConnectionTask {
     shared: Arc<Shared>,
@@ -457,13 +460,13 @@ impl ConnectionTask {
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
             }
             // Waking many tasks at once makes tokio start an idle worker for each. So wake one task
-            // and yield. Then wake a quarter of the rest and write: the server works during the
-            // next quarter.
+            // and yield. Then wake half of the rest and write: the server works while the others
+            // run.
             self.deliver(1);
             if self.completed.len() > 1 {
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
             }
-            self.deliver(self.completed.len().div_ceil(4));
+            self.deliver(self.completed.len().div_ceil(2).max(MIN_DELIVERIES_PER_WRITE));
         }
     }
 
