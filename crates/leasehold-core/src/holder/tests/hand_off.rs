@@ -188,14 +188,13 @@ fn hand_off_renewal_backs_off_and_fails_at_deadline() {
 
 #[test]
 fn renewal_for_hand_off_is_retried_past_max_hold() {
-    let policy =
-        HoldPolicy { max_hold: Some(Duration::from_millis(1)), ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy { max_hold: Some(TTL / 2), ..HoldPolicy::with_ttl(TTL) };
     let mut sim = TimedHolder::with_tokens(policy, 0);
     sim.handle(Input::HandOn);
     sim.request();
 
-    // The first wake-up is the request's timeout, and the second the end of the backoff.
-    sim.advance_to_wake();
+    // The request times out at `max_hold`, so the backoff ends after it.
+    sim.advance(TTL / 2);
     sim.advance_to_wake();
     let retry = sim.request();
     sim.reply_renewed(retry.no, Some((20, 16)), true);
