@@ -1,6 +1,8 @@
 //! Fixed scenes on Redis, most of them repeated with different fault times.
 
-use crate::support::{MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene};
+use crate::support::{
+    CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene,
+};
 use leasehold_sim::{
     AcquireOutcome, AimedFault, Effect, Fault, FaultKind, Host, Job, LockKind, LockOptions,
     RequestKind, Scene, StoreKind,
@@ -303,6 +305,15 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
 fn renewal_does_not_wait_for_backoff_of_its_own_waiters() {
     let scene = timed_scene(9_254);
     assert_eq!(scene.store, StoreKind::Sentinel);
+
+    run_checked(&scene);
+}
+
+/// After a flush, writers move from the queue of a mutex into a record, and their requests time out.
+#[test]
+fn claim_that_has_left_mutex_queue_does_not_return_to_it() {
+    let scene = CAMPAIGN.scene(9_483);
+    assert_eq!((scene.store, scene.round_trip), (StoreKind::Redis, MS * 600));
 
     run_checked(&scene);
 }

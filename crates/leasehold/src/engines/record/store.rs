@@ -381,6 +381,13 @@ impl Claims {
         Some(removed.name)
     }
 
+    /// Records that a claim has neither an entry nor its turn in the foreign queue.
+    pub(crate) fn on_left_foreign_queue(&self, claim: ClaimId) {
+        if let Some(open) = self.open().get_mut(&claim) {
+            open.in_foreign_queue = false;
+        }
+    }
+
     pub(crate) fn contains(&self, claim: ClaimId) -> bool {
         self.open().contains_key(&claim)
     }

@@ -210,7 +210,15 @@ impl RedisRecords {
                 ClaimOutcome::Again => continue,
                 ClaimOutcome::Queued(holder) => Some(ClaimReply::Queued(to_blocker(&holder))),
                 ClaimOutcome::Stale => Some(ClaimReply::Stale),
-                ClaimOutcome::Granted { .. } | ClaimOutcome::Busy(_) => None,
+                ClaimOutcome::Granted { .. } => None,
+                ClaimOutcome::Busy(_) => {
+                    // Do not wait for the whole request to succeed. On a slow network, this extra
+                    // round trip could make every retry time out.
+                    if let Some(permits) = self.locks()?.permits.get() {
+                        permits.claims.on_left_foreign_queue(request.claim);
+                    }
+                    None
+                }
             });
         }
     }
