@@ -312,6 +312,29 @@ async fn restarted_server_rejoins_under_any_host_name() {
 }
 
 #[tokio::test]
+async fn quarantined_server_gets_lost_names_back() {
+    const NAMES: &str = "leasehold:\u{1}members";
+    let servers = Servers::start(3);
+    let flushed = &servers.0[2];
+    drop(connect_default(&servers).await);
+    flushed.query::<()>(&["FLUSHALL"]);
+    let _client = connect_default(&servers).await;
+    eventually("the server is quarantined", || {
+        flushed.query::<bool>(&["EXISTS", "leasehold:\u{1}member"])
+    })
+    .await;
+
+    // A second flush leaves this state if it comes between the names and the membership record.
+    flushed.query::<()>(&["DEL", NAMES]);
+    let _client = connect_default(&servers).await;
+
+    let names: Option<String> = servers.0[0].query(&["GET", NAMES]);
+    assert!(names.is_some());
+    eventually("the names are back", || flushed.query::<Option<String>>(&["GET", NAMES]) == names)
+        .await;
+}
+
+#[tokio::test]
 async fn permits_are_rejected_with_reason() {
     let servers = Servers::start(3);
     let runtime = Runtime::with_thread("redlock").unwrap();

@@ -165,10 +165,9 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
             if let (Action::Write(new), Some(Ok(status))) = (action, status) {
                 // A server that loses its data can only rejoin by its name, so the names must be
                 // stored before all servers vote. Only a new quorum may take them from the URL.
-                let known = statuses.iter().flatten().flatten();
                 let names = match new.state {
                     MemberState::New => member_addrs(quorum),
-                    _ => known.flat_map(|status| status.names_of(&new.quorum)).collect(),
+                    _ => stored_names(&statuses, &new.quorum),
                 };
                 write_names(member, status, &new.quorum, names).await;
                 let deadline = quorum.runtime.now() + REPLY_TIMEOUT;
@@ -242,22 +241,32 @@ fn all_known(
     quorum.members.iter().all(|member| names.contains(&*member.addr))
 }
 
-/// Stores the URL's server names once all of them vote, which proves that they are the quorum.
+/// Stores the names of the quorum's servers on each of its members that lacks some.
 async fn record_names(
     quorum: &Quorum,
     actions: &[Action],
     statuses: &[Option<Result<Status, Error>>],
 ) {
-    if !actions.iter().all(|action| matches!(action, Action::Votes(_))) {
-        return;
+    let all_vote = actions.iter().all(|action| matches!(action, Action::Votes(_)));
+
+    for ((member, action), status) in quorum.members.iter().zip(actions).zip(statuses) {
+        let Some(Ok(status)) = status else { continue };
+        let (Action::Votes(_) | Action::Wait(_), Some(record)) = (action, &status.record) else {
+            continue;
+        };
+
+        // The URL names the quorum only if all of its servers vote. Until then, the names are
+        // copied from the other members: a server that was flushed between the writes of its names
+        // and its record would otherwise keep the others out once they lose their data too.
+        let names =
+            if all_vote { member_addrs(quorum) } else { stored_names(statuses, &record.quorum) };
+        write_names(member, status, &record.quorum, names).await;
     }
-    for ((member, action), status) in
-        quorum.members.iter().zip(actions).zip(statuses.iter().flatten().flatten())
-    {
-        if let Action::Votes(record) = action {
-            write_names(member, status, &record.quorum, member_addrs(quorum)).await;
-        }
-    }
+}
+
+/// The names that any server stores for the quorum `id`.
+fn stored_names<'a>(statuses: &'a [Option<Result<Status, Error>>], id: &'a str) -> Vec<&'a str> {
+    statuses.iter().flatten().flatten().flat_map(|status| status.names_of(id)).collect()
 }
 
 fn member_addrs(quorum: &Quorum) -> Vec<&str> {
