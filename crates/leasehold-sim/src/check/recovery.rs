@@ -150,13 +150,20 @@ impl Checker<'_> {
             return MAX_TIME;
         }
 
-        let has_deaths = self.history.crashes.iter().any(Option::is_some);
-        let ttl = self.scene.jobs.iter().map(|job| job.options.ttl).max().unwrap_or_default();
-        let last_lease = if has_deaths { SECOND * 60 } else { ttl + SECOND * 3 };
-
         // An idle client notices the outage only at its next acquire.
         let noticed = attempt.started.unwrap_or_default().max(fault.from) + SECOND * 10;
-        noticed.max(fault.from + last_lease) + self.slack()
+        let ttl = self.scene.jobs.iter().map(|job| job.options.ttl).max().unwrap_or_default();
+        let mut takeover = noticed.max(fault.from + ttl + SECOND * 3) + self.slack();
+
+        // A client that dies before the switch cannot give up its access, which has to expire.
+        let mut deaths: Vec<Duration> = self.history.crashes.iter().flatten().copied().collect();
+        deaths.sort_unstable();
+        for death in deaths {
+            if death <= takeover {
+                takeover = takeover.max(death.max(fault.from) + SECOND * 60 + self.slack());
+            }
+        }
+        takeover
     }
 
     /// For how long after `quiet` a claim that a fault has hit can block others without a holder.
