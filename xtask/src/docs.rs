@@ -120,7 +120,8 @@ fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
 fn check_dependencies(files: &[TextFile]) -> Option<Check> {
     let text =
         |path: &str| files.iter().find(|file| file.path == path).map(|file| file.text.as_str());
-    let (manifest, design) = (text("Cargo.toml")?, text("DESIGN.md")?);
+    let manifest = text("Cargo.toml")?;
+    let design = text("DESIGN.md")?;
     let lines = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
     let lines = lines.take_while(|line| !line.starts_with('[')).filter(|line| line.contains(" = "));
     let names = lines

@@ -89,7 +89,8 @@ pub fn run_watched(
     unsafe { command.pre_exec(detach) };
 
     // Use files, because a leaked process would keep a pipe open forever.
-    let (out, err) = (NamedTempFile::new()?, NamedTempFile::new()?);
+    let out = NamedTempFile::new()?;
+    let err = NamedTempFile::new()?;
     let append = |file: &NamedTempFile| fs::File::options().append(true).open(file);
     let mut child =
         command.stdin(Stdio::null()).stdout(append(&out)?).stderr(append(&err)?).spawn()?;

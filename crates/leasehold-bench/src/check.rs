@@ -15,7 +15,8 @@ pub fn find_violations(holds: &[Record]) -> Vec<String> {
     }
     for pair in holds.windows(2) {
         // Contenders without tokens report 0 for every hold.
-        let (previous, next) = (pair[0].token, pair[1].token);
+        let previous = pair[0].token;
+        let next = pair[1].token;
         if (previous, next) != (0, 0) && previous >= next {
             violations.push(format!("token {next} was granted after {previous}"));
         }
@@ -55,13 +56,14 @@ mod tests {
     #[test]
     fn only_threads_without_lock_are_reported() {
         let run_threads = |use_lock: bool| {
-            let (lock, tokens) = (Arc::new(Mutex::new(())), Arc::new(AtomicU64::new(1)));
+            let lock = Arc::new(Mutex::new(()));
+            let tokens = Arc::new(AtomicU64::new(1));
             let work = move || {
                 let mut holds = Vec::new();
                 for _ in 0..20 {
                     let guard = use_lock.then(|| lock.lock().unwrap());
-                    let (token, start) =
-                        (tokens.fetch_add(1, Ordering::SeqCst), crate::clock::now());
+                    let token = tokens.fetch_add(1, Ordering::SeqCst);
+                    let start = crate::clock::now();
                     std::thread::sleep(std::time::Duration::from_millis(1));
                     holds.push(hold(start, crate::clock::now(), token));
                     drop(guard);

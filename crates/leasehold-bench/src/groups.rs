@@ -150,7 +150,8 @@ fn multi_process(quick: bool) -> Group {
 }
 
 fn latency(placement: Placement, quick: bool) -> Group {
-    let (duration, hold) = (if quick { ms(300) } else { ms(1_500) }, HoldTime::ms(1, 20));
+    let duration = if quick { ms(300) } else { ms(1_500) };
+    let hold = HoldTime::ms(1, 20);
     let mut contenders = vec![Kind::Blpop, Kind::OursViaRedis, Kind::Fifo];
     if placement == Cross && !quick {
         contenders.extend([Kind::Poll1, Kind::Rslock1]);

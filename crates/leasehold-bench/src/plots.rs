@@ -51,10 +51,8 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, E
     }
     for runs in groups_of(Metric::Latency) {
         let placement = runs.group.workload.placement;
-        let (file, title) = (
-            format!("latency-{placement}.svg"),
-            format!("From a release to the next grant, {placement}"),
-        );
+        let file = format!("latency-{placement}.svg");
+        let title = format!("From a release to the next grant, {placement}");
         let to_series = |kind: Kind| Series {
             name: kind.name(),
             kind,
@@ -70,8 +68,8 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, E
     if let Some(runs) =
         groups_of(Metric::HandOffs).into_iter().find(|runs| runs.group.workload.processes > 1)
     {
-        let (file, title) =
-            ("waits.svg", "How long 64 tasks in 4 processes wait for one busy lock");
+        let file = "waits.svg";
+        let title = "How long 64 tasks in 4 processes wait for one busy lock";
         let to_series = |(kind, name)| Series {
             name,
             kind,

@@ -171,7 +171,8 @@ fn render_client_cost(results: &Results) -> String {
             (cpu(Kind::Bare), cpu(Kind::Raw), cpu(Kind::Ours))
         {
             let [bare, raw, ours] = [bare, raw, ours].map(table::number);
-            let (placement, tasks) = (runs.group.workload.placement, runs.group.workload.tasks);
+            let placement = runs.group.workload.placement;
+            let tasks = runs.group.workload.tasks;
             body.push(vec![format!("{placement}, {tasks} tasks"), raw, bare, ours]);
         }
     }

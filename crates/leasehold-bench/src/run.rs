@@ -138,7 +138,9 @@ pub fn run(
     clock::sleep_until(plan.end);
     let server_cpu = server.cpu_time()? - before;
 
-    let (mut records, mut client_cpu, mut errors) = (Vec::new(), 0, Vec::new());
+    let mut records = Vec::new();
+    let mut client_cpu = 0;
+    let mut errors = Vec::new();
     for process in &mut processes {
         let report: Report = serde_json::from_str(&process.read_line()?)?;
         records.push(record::read(report.records, &mut process.stdout)?);
@@ -153,9 +155,11 @@ pub fn run(
     let mut outcome = evaluate(&records, &plan, workload);
     let cycles = outcome.cycles * workload.duration.as_secs_f64();
     let per_10k = |cpu: u64| cpu as f64 / 1e9 / (cycles / 10_000.0);
-    (outcome.client_cpu, outcome.server_cpu) = (per_10k(client_cpu), per_10k(server_cpu));
+    outcome.client_cpu = per_10k(client_cpu);
+    outcome.server_cpu = per_10k(server_cpu);
     let record_count = records.iter().map(Vec::len).sum::<usize>() as f64;
-    (outcome.requests, outcome.reads) = (requests as f64 / record_count, reads / record_count);
+    outcome.requests = requests as f64 / record_count;
+    outcome.reads = reads / record_count;
     outcome.violations.extend(errors);
     Ok(outcome)
 }

@@ -34,7 +34,8 @@ pub struct Status {
 pub fn run(spec: &Spec) -> Result<(), Error> {
     placement::pin(std::process::id(), 0)?;
     let runtime = new_runtime(spec.workers)?;
-    let (url, keys) = (spec.url.as_str(), spec.keys.as_slice());
+    let url = spec.url.as_str();
+    let keys = spec.keys.as_slice();
     match spec.kind {
         Kind::Ours | Kind::OursViaRedis => run_leasehold(spec, &runtime),
         Kind::Poll1 => run_waiters(
@@ -186,7 +187,9 @@ impl GuardMonitor {
         let before = clock::thread_cpu_time();
         let guards = self.guards.lock().unwrap_or_else(PoisonError::into_inner);
         let doubt_threshold = crate::contenders::TTL / 3;
-        let (mut in_doubt, mut lost, mut shortest) = (0, 0, Duration::MAX);
+        let mut in_doubt = 0;
+        let mut lost = 0;
+        let mut shortest = Duration::MAX;
         for guard in guards.iter() {
             let remaining = guard.remaining();
             in_doubt += u64::from(remaining < doubt_threshold);

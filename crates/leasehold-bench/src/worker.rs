@@ -44,7 +44,8 @@ pub fn new_runtime(workers: usize) -> io::Result<Runtime> {
 pub fn run(spec: &Spec) -> Result<(), Error> {
     placement::pin(std::process::id(), 0)?;
     let runtime = new_runtime(spec.workers)?;
-    let (url, keys) = (spec.url.as_str(), spec.keys.as_slice());
+    let url = spec.url.as_str();
+    let keys = spec.keys.as_slice();
     let stop = Arc::new(AtomicBool::new(false));
     let poll = |delay_ms: u64| poll::connect(url, keys, Duration::from_millis(delay_ms), &stop);
     let clone_handle = |handle: &Handle| handle.clone();
@@ -117,7 +118,8 @@ fn measure_cpu(plan: &Plan) -> u64 {
 
 fn run_raw(url: &str, keys: &[String]) -> Result<(), Error> {
     let plan = await_plan()?;
-    let (url, keys) = (url.to_owned(), keys.to_vec());
+    let url = url.to_owned();
+    let keys = keys.to_vec();
     let thread = std::thread::spawn(move || raw::run(&url, &keys, &plan));
     let cpu = measure_cpu(&plan);
     let records = thread.join().map_err(|_| "the raw client panicked")??;

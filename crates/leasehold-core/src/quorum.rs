@@ -99,7 +99,8 @@ impl Round {
 
     /// The outcome, as soon as the pending votes cannot change it.
     pub fn outcome(&self) -> Option<RoundOutcome> {
-        let (majority, pending) = (majority(self.nodes), self.nodes - self.votes.len());
+        let majority = majority(self.nodes);
+        let pending = self.nodes - self.votes.len();
         let count = |wanted| self.votes.iter().filter(|vote| **vote == wanted).count();
         let yes = count(Vote::Yes);
         if yes >= majority {
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn ballots_increase_and_follow_fastest_clock() {
-        let (mut ballots, second) = (Ballots::default(), Instant::from_nanos(1_000_000_000));
+        let mut ballots = Ballots::default();
+        let second = Instant::from_nanos(1_000_000_000);
         ballots.observe(second, 50_000_000);
         let first = ballots.draw(second, 1);
         assert!(first > 50_000_000);

@@ -114,7 +114,8 @@ pub(crate) async fn open(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let state = Arc::<Mutex<BugState>>::default();
-    let (sender, shared_state) = (context.events.clone(), Arc::clone(&state));
+    let sender = context.events.clone();
+    let shared_state = Arc::clone(&state);
     let events = EventSender::new(move |mut event| {
         let follow_up = corrupt_reply(bug, &mut lock(&shared_state), &mut event);
         sender.send(event);

@@ -97,7 +97,8 @@ impl Executor {
             self.timers.insert((resumes_at, id), task.waker.clone());
             return None;
         }
-        (self.running_process, self.running_thread) = (task.process, task.thread);
+        self.running_process = task.process;
+        self.running_thread = task.thread;
         Some((task.future.take()?, task.waker.clone()))
     }
 }
@@ -115,7 +116,8 @@ pub(crate) struct Transport {
 /// Starts a run with one process for each clock.
 pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>, network: Transport) {
     let processes = clocks.map(|clock| Process { clock, resumes_at: Duration::ZERO }).collect();
-    let (random, network) = (Random(seed), Some(network));
+    let random = Random(seed);
+    let network = Some(network);
     EXECUTOR.set(Executor { random, processes, network, ..Executor::default() });
     READY.take();
     leasehold::simulation::install(Some(&VirtualRuntime));

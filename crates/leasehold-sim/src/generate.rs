@@ -28,7 +28,8 @@ pub fn generate(seed: u64, size: Size) -> Scene {
     };
     let round_trip = random.pick(&[200, 1_000, 5_000, 20_000, 60_000, 120_000, 250_000, 600_000]);
     let mut scene = Scene::new(store, Duration::from_micros(round_trip));
-    (scene.seed, scene.handshake_rtts) = (seed, random.between(0, 3) as u32);
+    scene.seed = seed;
+    scene.handshake_rtts = random.between(0, 3) as u32;
     scene.commit_latency = scene.round_trip / 10 * (seed % 3) as u32;
     scene.permits = random.between(2, 4) as u32;
     let workload = Workload::new(random, &scene);
@@ -92,7 +93,8 @@ impl Workload {
 
     fn random_job(&self, random: &mut Random) -> Job {
         let options = if random.percent(10) { random_options(random) } else { self.options };
-        let (ttl, kind) = (self.options.ttl, random.pick(&self.kinds));
+        let ttl = self.options.ttl;
+        let kind = random.pick(&self.kinds);
         let max_work = random.pick(&[SECOND / 100, ttl / 10, ttl / 2, ttl * 3 / 2]);
         let timeout = random.up_to(ttl);
         Job {
@@ -110,7 +112,8 @@ impl Workload {
 
     /// Short jobs at regular intervals, as from cron.
     fn periodic_jobs(&self, random: &mut Random) -> Vec<Job> {
-        let (first, ttl) = (self.random_job(random), self.options.ttl);
+        let first = self.random_job(random);
+        let ttl = self.options.ttl;
         let period = ttl / random.pick(&[2, 4, 8]);
         let timeout = Some(random.pick(&[Duration::ZERO, Duration::ZERO, period / 4]));
         let nth_job = |number| Job {
@@ -141,7 +144,8 @@ fn random_options(random: &mut Random) -> LockOptions {
     }
     let ttl = SECOND * random.pick(&[1, 4, 10, 30, 60]);
     let mut maybe = |duration| if random.percent(25) { duration } else { Duration::ZERO };
-    let (min_hold, lock_delay) = (maybe(ttl / 2), maybe(ttl / 3));
+    let min_hold = maybe(ttl / 2);
+    let lock_delay = maybe(ttl / 3);
     LockOptions { ttl, min_hold, lock_delay, renews: random.percent(85), ..LockOptions::default() }
 }
 
@@ -160,7 +164,8 @@ fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
     ]);
     let mut max_length = ttl * 2;
     if scene.store == StoreKind::Fallback && random.percent(60) {
-        (kind, max_length) = (FaultKind::Unreachable, SECOND * 120);
+        kind = FaultKind::Unreachable;
+        max_length = SECOND * 120;
     }
     let host = random.between(1, scene.hosts.len() as u64) as usize - 1;
     let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);

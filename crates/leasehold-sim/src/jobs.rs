@@ -126,13 +126,15 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
     log(host, format!("{action:?} {name}: {:?}", result.as_ref().map_err(Error::kind)));
     history::with(|history| {
         let record = &mut history.interventions[index];
-        (record.period.end, record.has_succeeded) = (now(), result.unwrap_or(false));
+        record.period.end = now();
+        record.has_succeeded = result.unwrap_or(false);
         history.busy_operators -= 1;
     });
 }
 
 async fn connect(scene: &Scene, host: usize) -> Client {
-    let (url, mut backoff) = (stores::url(scene.store), Duration::from_secs(2));
+    let url = stores::url(scene.store);
+    let mut backoff = Duration::from_secs(2);
     loop {
         let builder = Client::builder().program("job".to_owned()).pid(host as u32);
         let connected = match scene.control {
@@ -260,7 +262,8 @@ impl JobTask {
         safety::on_detach(self.index, detached.deadline);
         sleep(delay).await;
         let client = connect(&self.scene, self.job.host).await;
-        let (hold, started) = (client.detached_hold(&detached.resource, detached.claim)?, now());
+        let hold = client.detached_hold(&detached.resource, detached.claim)?;
+        let started = now();
         if let Ok(deadline) = hold.renew(self.job.options.ttl).await {
             self.log(format_args!("renews by its claim: {}", deadline.is_some()));
             self.record(|attempt| {
@@ -296,7 +299,10 @@ impl JobTask {
             None => self.log(format_args!("{outcome:?}")),
         }
         let sent = requests() - before;
-        self.record(|attempt| (attempt.outcome, attempt.requests) = (Some((now(), outcome)), sent));
+        self.record(|attempt| {
+            attempt.outcome = Some((now(), outcome));
+            attempt.requests = sent;
+        });
         for guard in &guards {
             let index = self.index;
             safety::on_grant(index, &self.scene, guard);

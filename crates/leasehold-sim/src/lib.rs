@@ -85,7 +85,8 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
     match result {
         Ok(()) => check::check_run(scene, &mut history),
         Err(_) => {
-            let (at, details) = (history.end, "see the panic message".to_owned());
+            let at = history.end;
+            let details = "see the panic message".to_owned();
             history.violations.push(Violation { guarantee: Guarantee::NoPanic, at, details });
         }
     }

@@ -88,7 +88,8 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
     }
     let history = if args.trace { run_traced(&scene) } else { run(&scene) };
     let requests: u64 = history.requests.iter().sum();
-    let (writes, digest) = (history.writes, history.digest());
+    let writes = history.writes;
+    let digest = history.digest();
     println!("{}{requests} requests, {writes:?}, digest {digest:016x}", Timeline(&scene, &history));
     violation.is_none()
 }
@@ -100,7 +101,8 @@ fn search(campaign: Campaign, args: &Args) -> bool {
     let elapsed = started.elapsed();
     for (seed, violation) in &failures {
         let scene = campaign.scene(*seed);
-        let (store, round_trip) = (scene.store, scene.round_trip);
+        let store = scene.store;
+        let round_trip = scene.round_trip;
         println!(
             "seed {seed}: {store:?} at {round_trip:?}: {:?}: {}",
             violation.guarantee, violation.details

@@ -254,7 +254,8 @@ fn forward(
             for _ in 0..copies {
                 let latency = with(|network| network.latency(route, FaultKind::DelayReplies));
                 arrival = (now() + latency).max(arrival + Duration::from_nanos(1));
-                let (sender, message) = (sender.clone(), message.clone());
+                let sender = sender.clone();
+                let message = message.clone();
                 executor::spawn(None, async move {
                     sleep_until(arrival).await;
                     let _ = sender.send(message);
@@ -335,7 +336,8 @@ impl Network {
         }
         history::trace(route.host, || {
             let target = request.target.rsplit('/').next().unwrap_or_default();
-            let (method, body) = (&request.method, String::from_utf8_lossy(&request.body));
+            let method = &request.method;
+            let body = String::from_utf8_lossy(&request.body);
             format!("{method} {target} -> {} {body:?}", response.status)
         });
         (!is_hit_by(route, FaultKind::LoseReplies)).then_some(response)

@@ -204,8 +204,13 @@ pub(crate) fn lock_index(name: &str) -> usize {
 impl Scene {
     /// Creates a scene without clients.
     pub fn new(store: StoreKind, round_trip: Duration) -> Scene {
-        let (hosts, jobs, faults) = (Vec::new(), Vec::new(), Vec::new());
-        let (seed, handshake_rtts, permits, control) = (0, 2, 2, None);
+        let hosts = Vec::new();
+        let jobs = Vec::new();
+        let faults = Vec::new();
+        let seed = 0;
+        let handshake_rtts = 2;
+        let permits = 2;
+        let control = None;
         let interventions = Vec::new();
         Scene {
             seed,
@@ -320,7 +325,8 @@ impl StoreKind {
 impl Job {
     /// Creates a job with a blocking acquire and the default options.
     pub fn new(kind: LockKind, start: Duration, work: Duration) -> Job {
-        let (end, options) = (JobEnd::Release, LockOptions::default());
+        let end = JobEnd::Release;
+        let options = LockOptions::default();
         Job {
             host: 0,
             phase: Phase::Faults,
@@ -354,7 +360,8 @@ impl Job {
 
 impl Default for LockOptions {
     fn default() -> LockOptions {
-        let (min_hold, lock_delay) = (Duration::ZERO, Duration::ZERO);
+        let min_hold = Duration::ZERO;
+        let lock_delay = Duration::ZERO;
         let ttl = Duration::from_secs(30);
         LockOptions { ttl, min_hold, lock_delay, renews: true, max_hold: None, is_durable: false }
     }

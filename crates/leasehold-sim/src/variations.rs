@@ -104,7 +104,8 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
     // The first job does not wait, so the time of its hand-off is known.
     let first = scene.jobs.iter().min_by_key(|job| job.start).copied();
     let job = first.filter(|_| random.percent(50)).unwrap_or_else(|| random.pick(&scene.jobs));
-    let (ttl, request_time) = (job.options.ttl, scene.round_trip * 30);
+    let ttl = job.options.ttl;
+    let request_time = scene.round_trip * 30;
     let offsets = [
         random.up_to(request_time),
         job.work + random.up_to(request_time),
@@ -128,7 +129,8 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
 /// Adds a client that waits behind the first job, and must survive an outage soon after its grant.
 fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
     let Some(first) = scene.jobs.iter().min_by_key(|job| job.start).copied() else { return };
-    let (ttl, request_time) = (Duration::from_secs(random.pick(&[10, 30])), scene.round_trip * 30);
+    let ttl = Duration::from_secs(random.pick(&[10, 30]));
+    let request_time = scene.round_trip * 30;
     let options =
         LockOptions { ttl, is_durable: first.options.is_durable, ..LockOptions::default() };
     let job = Job::new(LockKind::Mutex, first.start + request_time, ttl * 2);
@@ -158,8 +160,9 @@ fn add_burst(random: &mut Random, scene: &mut Scene) {
 
 fn vary_jobs(random: &mut Random, scene: &mut Scene) {
     let is_small = scene.jobs.len() < 12;
-    let (has_min_hold, has_lock_delay, has_max_hold) =
-        (random.percent(15) && is_small, random.percent(30), random.percent(25));
+    let has_min_hold = random.percent(15) && is_small;
+    let has_lock_delay = random.percent(30);
+    let has_max_hold = random.percent(25);
     for job in &mut scene.jobs {
         let ttl = job.options.ttl;
         if has_min_hold {
@@ -176,12 +179,13 @@ fn vary_jobs(random: &mut Random, scene: &mut Scene) {
             && !scene.store.has_fallback();
         if can_detach && is_small && random.percent(15) {
             let delays = [random.up_to(ttl), ttl + random.up_to(ttl / 3)];
-            (job.end, job.options.lock_delay) = (JobEnd::Detach(random.pick(&delays)), ttl / 3);
+            job.end = JobEnd::Detach(random.pick(&delays));
+            job.options.lock_delay = ttl / 3;
         }
         if random.percent(10) {
             let timeouts = [random.up_to(scene.round_trip * 3), random.up_to(ttl)];
-            (job.timeout, job.cancels) =
-                (Some(random.pick(&timeouts) + Duration::from_micros(1)), true);
+            job.timeout = Some(random.pick(&timeouts) + Duration::from_micros(1));
+            job.cancels = true;
         }
     }
 }

@@ -23,7 +23,9 @@ pub fn contend(
     duration: Duration,
     new_cycle: impl Fn(usize) -> Cycle + Send + Sync,
 ) -> ContentionStats {
-    let (new_cycle, end, grants) = (&new_cycle, Instant::now() + duration, &AtomicU64::new(0));
+    let new_cycle = &new_cycle;
+    let end = Instant::now() + duration;
+    let grants = &AtomicU64::new(0);
     let waits: Vec<(Duration, u64)> = std::thread::scope(|scope| {
         let spawn_client = |number| {
             scope.spawn(move || {
@@ -71,12 +73,14 @@ pub fn textbook_redlock(ports: &[u16], number: usize) -> Cycle {
         let replies = servers.iter_mut().map(|server| server.recv_response().unwrap());
         replies.collect::<Vec<_>>().iter().filter(|reply| **reply == redis::Value::Okay).count()
     };
-    let (mut set, mut release) = (redis::cmd("SET"), redis::cmd("EVAL"));
+    let mut set = redis::cmd("SET");
+    let mut release = redis::cmd("EVAL");
     set.arg("textbook").arg(number).arg("NX").arg("PX").arg(30_000);
     let delete_own =
         "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end";
     release.arg(delete_own).arg(1).arg("textbook").arg(number);
-    let (majority, mut rng_state) = (ports.len() / 2 + 1, number as u64 + 1);
+    let majority = ports.len() / 2 + 1;
+    let mut rng_state = number as u64 + 1;
     Box::new(move || {
         let started = Instant::now();
         while broadcast(&set) < majority {

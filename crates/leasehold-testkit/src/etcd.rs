@@ -32,9 +32,11 @@ impl EtcdServer {
         let initial_cluster: Vec<String> =
             (0..members).map(|n| format!("n{n}={}", url(ports[2 * n + 1]))).collect();
         let new_member = |n: usize| {
-            let (client, peer, folder) =
-                (url(ports[2 * n]), url(ports[2 * n + 1]), TempFolder::new());
-            let (name, data) = (format!("n{n}"), folder.join("data").display().to_string());
+            let client = url(ports[2 * n]);
+            let peer = url(ports[2 * n + 1]);
+            let folder = TempFolder::new();
+            let name = format!("n{n}");
+            let data = folder.join("data").display().to_string();
             let initial_cluster = initial_cluster.join(",");
             let base = ["etcd", "--unsafe-no-fsync", "--name", &name, "--data-dir", &data];
             let cluster = ["--initial-cluster", &initial_cluster];

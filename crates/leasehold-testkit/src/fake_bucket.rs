@@ -66,7 +66,8 @@ impl FakeBucket {
 
     /// The URL for Leasehold.
     pub fn url(&self) -> String {
-        let (port, credentials) = (self.port, self.folder.join("credentials"));
+        let port = self.port;
+        let credentials = self.folder.join("credentials");
         let credentials = credentials.display();
         format!("s3://locks?endpoint=http://127.0.0.1:{port}&region=x&credentials={credentials}")
     }
@@ -75,7 +76,8 @@ impl FakeBucket {
 impl BucketState {
     /// Handles a request as S3 does. Accepts an ETag with or without quotes.
     pub fn execute(&mut self, request: &WebRequest) -> WebResponse {
-        let (old, header) = (self.objects.get(&request.path), |name| request.headers.get(name));
+        let old = self.objects.get(&request.path);
+        let header = |name| request.headers.get(name);
         if request.path.contains("list-type") {
             return self.list(&request.path);
         }
@@ -94,7 +96,8 @@ impl BucketState {
 
     fn put(&mut self, path: &str, body: &str) {
         self.writes += 1;
-        let (body, etag) = (body.to_owned(), format!("e{}", self.writes));
+        let body = body.to_owned();
+        let etag = format!("e{}", self.writes);
         self.objects.insert(path.to_owned(), FakeObject { body, etag, written: Instant::now() });
     }
 
@@ -103,7 +106,8 @@ impl BucketState {
         let cursor = cursor.unwrap_or_default().replace("%2F", "/");
         let keys = self.objects.iter().map(|(path, object)| (&path["/locks/".len()..], object));
         let rows = keys.filter(|(key, _)| *key > cursor.as_str()).map(|(key, object)| {
-            let (size, time) = (object.body.len(), "2026-01-01T00:00:00Z");
+            let size = object.body.len();
+            let time = "2026-01-01T00:00:00Z";
             format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
         });
         let rows: String = rows.collect();

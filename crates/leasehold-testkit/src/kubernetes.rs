@@ -68,7 +68,8 @@ impl KubeServer {
     pub fn start_with(extra_options: Vec<String>) -> KubeServer {
         Tool::Kubernetes.require();
         let port = free_port();
-        let (etcd, folder) = (EtcdServer::start(), TempFolder::new());
+        let etcd = EtcdServer::start();
+        let folder = TempFolder::new();
         std::fs::write(folder.join("tokens"), USERS).unwrap();
         let key = folder.join("key").display().to_string();
         let output =
@@ -147,7 +148,8 @@ impl KubeServer {
                 let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
                 line.unwrap_or_else(|| panic!("no {name} in {object}")).to_owned()
             };
-            let (version, kind) = (value("apiVersion"), value("kind").to_lowercase());
+            let version = value("apiVersion");
+            let kind = value("kind").to_lowercase();
             let group = if version == "v1" { "api" } else { "apis" };
             let path = format!("/{group}/{version}/namespaces/{namespace}/{kind}s");
             let result = self.send("admin", "POST", "yaml", &path, object);

@@ -32,7 +32,8 @@ impl MinioServer {
             "[default]\naws_access_key_id = leasehold\naws_secret_access_key = {secret}-secret\n"
         );
         // Replace the file atomically, since clients may be reading it.
-        let (temporary, file) = (self.folder.join("new"), self.folder.join("credentials"));
+        let temporary = self.folder.join("new");
+        let file = self.folder.join("credentials");
         std::fs::write(&temporary, text).unwrap();
         std::fs::rename(temporary, file).unwrap();
     }
@@ -40,7 +41,8 @@ impl MinioServer {
     /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.process = None;
-        let (data, address) = (self.folder.join("data"), format!("127.0.0.1:{}", self.port));
+        let data = self.folder.join("data");
+        let address = format!("127.0.0.1:{}", self.port);
         let data = data.to_str().unwrap();
         let login = ["env", "MINIO_ROOT_USER=leasehold", "MINIO_ROOT_PASSWORD=right-secret"];
         let settings = ["MINIO_BROWSER=off", "MINIO_UPDATE=off"];

@@ -58,8 +58,9 @@ impl MysqlServer {
         let user = user_option();
         let port = free_port();
         let file = |option: &str, name: &str| format!("--{option}={}", folder.join(name).display());
-        let (socket, pid, port_option) =
-            (file("socket", "s"), file("pid-file", "pid"), format!("--port={port}"));
+        let socket = file("socket", "s");
+        let pid = file("pid-file", "pid");
+        let port_option = format!("--port={port}");
         let speed_options = [
             "--innodb-flush-log-at-trx-commit=0",
             "--innodb-buffer-pool-size=64M",
@@ -85,8 +86,8 @@ impl MysqlServer {
             process.signal(Signal::KILL);
         }
         self.process = None;
-        let (log, command) =
-            (self.folder.join("log"), self.command.iter().map(String::as_str).collect::<Vec<_>>());
+        let log = self.folder.join("log");
+        let command = self.command.iter().map(String::as_str).collect::<Vec<_>>();
         let process = self.process.insert(Process::start(&log, &command));
         wait_until("server did not start: mysqld", || {
             assert!(process.is_running(), "mysqld exited: {}", read_text(&log));
@@ -125,8 +126,8 @@ impl MysqlServer {
     /// Returns the server's error message.
     pub fn try_query(&self, sql: &str) -> Result<Vec<String>, String> {
         let output = client_command(self.port, sql).output().unwrap();
-        let (rows, error) =
-            (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
+        let rows = String::from_utf8(output.stdout).unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
             Ok(rows.lines().map(str::to_owned).collect())
         } else {

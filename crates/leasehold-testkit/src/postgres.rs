@@ -58,7 +58,8 @@ impl PostgresServer {
 
     /// Starts the server process, for example after [`PostgresServer::crash`].
     pub fn spawn(&mut self) {
-        let (data, sockets) = (self.folder.join("data"), self.folder.display().to_string());
+        let data = self.folder.join("data");
+        let sockets = self.folder.display().to_string();
         let mut command = as_postgres(&find_program("postgres"));
         command.arg("-D").arg(data).args(["-p", &self.port.to_string(), "-k", &sockets]);
         for setting in [
@@ -163,8 +164,10 @@ impl Pooler {
     /// Starts PgBouncer in front of `server`.
     pub fn start(server: &PostgresServer) -> Pooler {
         Tool::Pgbouncer.require();
-        let (folder, port) = (TempFolder::new(), free_port());
-        let (file, users) = (folder.join("pgbouncer.ini"), folder.join("users"));
+        let folder = TempFolder::new();
+        let port = free_port();
+        let file = folder.join("pgbouncer.ini");
+        let users = folder.join("users");
         std::fs::write(&users, "\"postgres\" \"\"\n").unwrap();
         let config = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\

@@ -210,8 +210,11 @@ impl Shared {
             state.closed.store(true, Ordering::SeqCst);
             return drop([&client, &server].map(|socket| socket.shutdown(Shutdown::Both)));
         }
-        let ((from_client, to_server), (to_client, from_server)) = (sockets(), sockets());
-        let (upstream, downstream, state_copy) = (self.clone(), self.clone(), state.clone());
+        let (from_client, to_server) = sockets();
+        let (to_client, from_server) = sockets();
+        let upstream = self.clone();
+        let downstream = self.clone();
+        let state_copy = state.clone();
         thread::spawn(move || {
             upstream.pump(from_client, to_server, &state, true);
             state.closed.store(true, Ordering::SeqCst);

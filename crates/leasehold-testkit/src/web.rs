@@ -32,7 +32,8 @@ pub fn serve_fixed_responses(get_head: &'static str, other_head: &'static str) -
 /// Starts a server that runs until this process exits. Returns its port.
 pub fn serve_with(handler: impl Fn(&WebRequest) -> WebResponse + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, handler) = (listener.local_addr().unwrap().port(), Arc::new(handler));
+    let port = listener.local_addr().unwrap().port();
+    let handler = Arc::new(handler);
     thread::spawn(move || {
         for client in listener.incoming() {
             let handler = Arc::clone(&handler);

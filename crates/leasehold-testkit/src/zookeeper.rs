@@ -39,7 +39,8 @@ impl ZookeeperServer {
         let quorum: String =
             if members == 1 { String::new() } else { (0..members).map(member_line).collect() };
         let new_member = |n: usize| {
-            let (folder, port) = (TempFolder::new(), ports[3 * n]);
+            let folder = TempFolder::new();
+            let port = ports[3 * n];
             let data = folder.join("data");
             std::fs::create_dir(&data).unwrap();
             std::fs::write(data.join("myid"), n.to_string()).unwrap();

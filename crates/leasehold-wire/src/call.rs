@@ -289,7 +289,8 @@ pub fn registry_claim(client: u64, field: &[u8]) -> Option<ClaimId> {
 
 /// Encodes a token in base 36, which saves six digits per lock.
 fn encode_token(token: Option<Token>) -> String {
-    let (mut rest, mut digits) = (token.map_or(0, Token::as_u64), Vec::new());
+    let mut rest = token.map_or(0, Token::as_u64);
+    let mut digits = Vec::new();
     loop {
         digits.push(char::from_digit((rest % 36) as u32, 36).expect("a digit of base 36"));
         rest /= 36;

@@ -81,7 +81,8 @@ impl Space {
         let slot = self.slot_of(name);
         let slot_tag = slot.map(|slot| format!("{{{}}}", SLOT_TAGS[usize::from(slot)]));
         let slot_tag = slot_tag.as_deref().unwrap_or_default();
-        let (prefix, name) = (self.prefix.as_str(), name.as_str());
+        let prefix = self.prefix.as_str();
+        let name = name.as_str();
         Keys {
             lock: [prefix, name].concat(),
             queue: [prefix, "\u{1}queue", slot_tag, ":", name].concat(),
@@ -129,7 +130,8 @@ impl Space {
 
 /// For each slot, the smallest number that maps to it when used as a hash tag.
 static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    let (mut numbers, mut missing) = (vec![None; SLOTS], SLOTS);
+    let mut numbers = vec![None; SLOTS];
+    let mut missing = SLOTS;
     for number in 0u32.. {
         let found = &mut numbers[usize::from(slot(&number.to_string()))];
         if found.is_none() {

@@ -23,7 +23,8 @@ pub struct QuorumKeys {
 impl QuorumKeys {
     /// Returns the keys of the lock `name`.
     pub fn new(space: &Space, name: &ResourceName) -> QuorumKeys {
-        let (prefix, name) = (space.prefix(), name.as_str());
+        let prefix = space.prefix();
+        let name = name.as_str();
         let gate = Keys {
             lock: [prefix, "\u{1}gate:", name].concat(),
             queue: [prefix, "\u{1}gatequeue:", name].concat(),
@@ -31,7 +32,8 @@ impl QuorumKeys {
             counter: space.counter().to_owned(),
             channels: space.channels(),
         };
-        let (lock, ballots) = ([prefix, name].concat(), ballots_key(space));
+        let lock = [prefix, name].concat();
+        let ballots = ballots_key(space);
         QuorumKeys { lock, ballots, membership: membership_key(space), gate }
     }
 
@@ -176,10 +178,8 @@ impl VoteReply {
                     return largest.map(VoteReply::TooLow).ok_or_else(|| malformed(reply));
                 }
                 [Reply::Int(3), Reply::Int(left_ms), Reply::Bytes(value)] => {
-                    let (by, lease_left) = (
-                        VotedFor::read(value).map(|vote| vote.claim),
-                        crate::reply::parse_pttl(*left_ms),
-                    );
+                    let by = VotedFor::read(value).map(|vote| vote.claim);
+                    let lease_left = crate::reply::parse_pttl(*left_ms);
                     let is_single_server =
                         by.is_none() && crate::Record::read(value).claim().is_some();
                     let vote = VoteReply::Vote(Vote::Held(Blocker { by, lease_left }));
@@ -288,9 +288,11 @@ impl Membership {
     pub fn read(value: &[u8]) -> Option<Membership> {
         let mut fields = std::str::from_utf8(value).ok()?.split(' ');
         let quorum = fields.next()?.to_owned();
-        let (nodes, max_ttl_ms) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let nodes = fields.next()?.parse().ok()?;
+        let max_ttl_ms = fields.next()?.parse().ok()?;
         let run = fields.next()?.to_owned();
-        let (state, time_us) = (fields.next()?, fields.next()?.parse().ok()?);
+        let state = fields.next()?;
+        let time_us = fields.next()?.parse().ok()?;
         let state = match state {
             "new" => MemberState::New,
             "until" => MemberState::Quarantined(time_us),
@@ -353,7 +355,8 @@ mod tests {
     fn quorum_keys_do_not_collide_with_other_keys() {
         let space = Space::new("p:").unwrap();
         let name = ResourceName::new("a").unwrap();
-        let (single, quorum) = (space.keys(&name), QuorumKeys::new(&space, &name));
+        let single = space.keys(&name);
+        let quorum = QuorumKeys::new(&space, &name);
         assert_eq!(single.lock, quorum.lock, "textbook clients and ours exclude each other");
         let all = [
             &single.queue,

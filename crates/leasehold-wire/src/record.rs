@@ -111,8 +111,9 @@ impl RecordOutcome {
         match items.as_slice() {
             [Reply::Int(1), Reply::Int(write)] => Ok(RecordOutcome::Done(write.unsigned_abs())),
             [Reply::Int(kind), Reply::Int(left_ms), Reply::Bytes(value), Reply::Int(now_us)] => {
-                let (left, value, now_us) =
-                    (parse_pttl(*left_ms), value.clone(), now_us.unsigned_abs());
+                let left = parse_pttl(*left_ms);
+                let value = value.clone();
+                let now_us = now_us.unsigned_abs();
                 let found = FoundRecord { left, value, now_us };
                 Ok(if *kind == 2 {
                     RecordOutcome::Appended(found)

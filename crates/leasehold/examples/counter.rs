@@ -10,7 +10,8 @@ use std::{env, fs};
 pub(crate) fn increment(url: &str, file: &Path, time: Duration) -> Result<u32, Box<dyn Error>> {
     let client = Client::connect(url)?;
     let lock = client.mutex("counter")?;
-    let (deadline, mut count) = (Instant::now() + time, 0);
+    let deadline = Instant::now() + time;
+    let mut count = 0;
     while Instant::now() < deadline {
         let guard = lock.acquire()?;
         let number: u64 = fs::read_to_string(file)?.trim().parse()?;

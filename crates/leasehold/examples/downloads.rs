@@ -30,7 +30,8 @@ pub(crate) async fn run(url: &str) -> Result<(usize, u32), Error> {
     let server = Arc::new(Server::default());
     let mut files = JoinSet::new();
     for _ in 0..FILES {
-        let (client, server) = (Client::connect(url).await?, Arc::clone(&server));
+        let client = Client::connect(url).await?;
+        let server = Arc::clone(&server);
         files.spawn(async move {
             let permit = client.semaphore("downloads", MAX_CONCURRENT)?.acquire().await?;
             permit.run(server.send_file()).await?; // cancelled if the permit is lost

@@ -33,7 +33,8 @@ pub(crate) async fn run(url: &str) -> Result<usize, Error> {
     let prices = Arc::new(Prices::default());
     let mut tasks = JoinSet::new();
     for number in 0..READERS + 3 {
-        let (lock, prices) = (lock.clone(), Arc::clone(&prices));
+        let lock = lock.clone();
+        let prices = Arc::clone(&prices);
         tasks.spawn(async move {
             if number % 5 > 0 {
                 let _reader = lock.read().acquire().await?; // shared with other readers

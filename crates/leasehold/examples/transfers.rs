@@ -30,10 +30,12 @@ async fn transfer(client: &Client, bank: &Bank, from: usize, to: usize) -> Resul
 
 /// Sends one coin from each account to each other one, ten times. Returns the final balances.
 pub(crate) async fn run(url: &str) -> Result<Vec<i64>, Error> {
-    let (client, bank) = (Client::connect(url).await?, Arc::new(Bank::default()));
+    let client = Client::connect(url).await?;
+    let bank = Arc::new(Bank::default());
     let mut transfers = JoinSet::new();
     for number in 0..10 * ACCOUNTS * (ACCOUNTS - 1) {
-        let (client, bank) = (client.clone(), Arc::clone(&bank));
+        let client = client.clone();
+        let bank = Arc::clone(&bank);
         let from = number % ACCOUNTS;
         let to = (from + 1 + number / ACCOUNTS % (ACCOUNTS - 1)) % ACCOUNTS;
         transfers.spawn(async move { transfer(&client, &bank, from, to).await });

@@ -249,7 +249,8 @@ impl Client {
     /// Deletes the stored data of a free lock. Its name must never be used again.
     #[cfg(feature = "diagnose")]
     pub(crate) async fn discard(&self, name: &str) -> Result<(), Error> {
-        let (resource, driver) = (ResourceName::new(name)?, self.session.driver());
+        let resource = ResourceName::new(name)?;
+        let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
         driver.call(CALL_TIMEOUT, |deadline| engine.discard(resource, deadline)).await
     }
@@ -560,7 +561,8 @@ impl ClientBuilder {
         let url = &clean_url(url)?;
         let has_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
         let provider = self.credentials.take().filter(|_| has_password);
-        let (fallback, timing) = (self.fallback.take(), self.timing);
+        let fallback = self.fallback.take();
+        let timing = self.timing;
 
         if let Some(Fallback::Store(database)) = &fallback {
             clean_url(database)?;
@@ -634,7 +636,8 @@ impl ClientBuilder {
         let mut stop_on_drop = StopOnDrop(Some(runtime.clone()));
         let engine = engine(context).await?;
         stop_on_drop.0 = None;
-        let (timing, observers) = (self.timing, Observers::new(self.observers));
+        let timing = self.timing;
+        let observers = Observers::new(self.observers);
         let driver = Driver::start(
             DriverParts { engine, runtime, client_id: client, timing, observers },
             &inbox,

@@ -226,7 +226,8 @@ mod tests {
 
     fn resolve(url: &str) -> Result<String, String> {
         let runtime = Runtime::with_thread("urls").unwrap();
-        let (client_info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
+        let client_info = ClientInfo::this_process(None);
+        let events = EventSender::new(|_| {});
         let context = Context { world: runtime, client: 1, about: client_info, events };
         destination(url, &context).map_err(|error| error.to_string())
     }

@@ -59,11 +59,9 @@ impl Stats {
     /// Asserts the equations between the totals, which must hold unless an attempt is in progress.
     fn assert_consistent(&self) {
         let total = |name: &str| self.count(name, &[]);
-        let (attempts, grants, failures) = (
-            total("leasehold_attempts_total"),
-            total("leasehold_grants_total"),
-            total("leasehold_failures_total"),
-        );
+        let attempts = total("leasehold_attempts_total");
+        let grants = total("leasehold_grants_total");
+        let failures = total("leasehold_failures_total");
         assert_eq!(attempts, grants + failures + total("leasehold_waiting"));
         let finished = total("leasehold_releases_total")
             + total("leasehold_losses_total")
@@ -433,7 +431,8 @@ fn totals_agree_under_faults() {
         let clients = [new_client(&store, &metrics).await, new_client(&store, &metrics).await];
         let stop = Arc::new(AtomicUsize::new(0));
         let task = |number: u64| {
-            let (client, stop) = (clients[number as usize % 2].clone(), Arc::clone(&stop));
+            let client = clients[number as usize % 2].clone();
+            let stop = Arc::clone(&stop);
             tokio::spawn(async move {
                 let mut state = number * 7_919 + 1;
                 while stop.load(Ordering::SeqCst) == 0 {
@@ -507,10 +506,8 @@ impl Observer for Panicking {
 fn panicking_observer_affects_no_lock_or_observer() {
     block_on(async {
         let (metrics, handle) = prometheus_metrics();
-        let (inline, queued) = (
-            Arc::new(Panicking(AtomicUsize::new(0), true)),
-            Arc::new(Panicking(AtomicUsize::new(0), false)),
-        );
+        let inline = Arc::new(Panicking(AtomicUsize::new(0), true));
+        let queued = Arc::new(Panicking(AtomicUsize::new(0), false));
         let observers: [Arc<dyn Observer>; 3] = [inline.clone(), queued.clone(), metrics];
         let client = new_client(&MemoryStore::new(), &observers).await;
         for _ in 0..3 {

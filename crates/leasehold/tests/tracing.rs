@@ -112,7 +112,8 @@ fn messages(lines: &[String]) -> Vec<&str> {
 async fn hold_is_logged_at_debug_with_claim_and_token() {
     let client = new_client(&MemoryStore::new()).await;
     let guard = client.mutex("ordinary").unwrap().acquire().await.unwrap();
-    let (claim, token) = (guard.claim(), guard.token());
+    let claim = guard.claim();
+    let token = guard.token();
     guard.release().await.unwrap();
     let lines = wait_for_events("ordinary", "released").await;
     assert_eq!(messages(&lines), ["DEBUG requested", "DEBUG granted", "DEBUG released"]);

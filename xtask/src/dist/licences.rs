@@ -76,7 +76,8 @@ fn cargo_stdout(root: &Path, args: &[&str]) -> io::Result<String> {
 /// Converts a line of `cargo tree`, such as `axum v0.8.9`, to the name of the source directory.
 fn source_dir_name(line: &str) -> Option<String> {
     let mut words = line.split(' ');
-    let (name, version) = (words.next()?, words.next()?);
+    let name = words.next()?;
+    let version = words.next()?;
     Some(format!("{name}-{}", version.strip_prefix('v')?))
 }
 

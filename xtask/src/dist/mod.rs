@@ -205,7 +205,8 @@ mod tests {
     #[test]
     fn archive_unpacks_into_directory_with_its_name() {
         let dir = tempfile::tempdir().unwrap();
-        let (binary, docs_dir) = (dir.path().join("program"), dir.path().join("documents"));
+        let binary = dir.path().join("program");
+        let docs_dir = dir.path().join("documents");
         fs::write(&binary, "").unwrap();
         fs::create_dir_all(docs_dir.join("man")).unwrap();
         let packed = dir.path().join("leasehold-1.tar.gz");

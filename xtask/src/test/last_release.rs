@@ -30,7 +30,8 @@ fn build_release(root: &Path, commit: &str, options: &[&str]) -> io::Result<Path
         return Ok(binary);
     }
     println!("building release {commit}");
-    let (source, archive) = (folder.join("source"), folder.join("source.tar"));
+    let source = folder.join("source");
+    let archive = folder.join("source.tar");
     fs::create_dir_all(&source)?;
     let mut pack = Command::new("git");
     must_run(pack.args(["archive", "--output"]).arg(&archive).arg(commit).current_dir(root))?;

@@ -42,8 +42,8 @@ impl Counts {
             };
             // Surefire's per-class lines have a time, and must not be counted twice.
             if line.contains("] Tests run: ") && !line.contains("Time elapsed") {
-                let (failed, skipped) =
-                    (value("Failures: ") + value("Errors: "), value("Skipped: "));
+                let failed = value("Failures: ") + value("Errors: ");
+                let skipped = value("Skipped: ");
                 let passed = u64::saturating_sub(value("Tests run: "), failed + skipped);
                 sum.add(Counts { passed, failed, skipped });
             } else if line.starts_with("# ") {
@@ -58,8 +58,8 @@ impl Counts {
                 });
             } else if line.starts_with(|c: char| c.is_ascii_digit()) && line.contains(" passed, ") {
                 // The conformance suite only skips features that a language lacks, such as `fork`.
-                let (passed, failed) =
-                    (count_before(line, " passed"), count_before(line, " failed"));
+                let passed = count_before(line, " passed");
+                let failed = count_before(line, " failed");
                 sum.add(Counts { passed, failed, skipped: 0 });
             }
         }
@@ -103,8 +103,8 @@ pub struct Row {
 impl Row {
     /// Returns the result of a group that could not run.
     pub fn failed(group: &str, reason: &dyn fmt::Display) -> Row {
-        let (counts, notes) =
-            (Counts { failed: 1, ..Counts::default() }, vec![format!("{group}: {reason}")]);
+        let counts = Counts { failed: 1, ..Counts::default() };
+        let notes = vec![format!("{group}: {reason}")];
         Row { group: group.into(), counts, notes, ..Row::default() }
     }
 }

@@ -44,7 +44,8 @@ pub struct GroupRun<'a> {
 /// Fails if the temporary directory cannot be created.
 pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
     let temp_dir = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
-    let (started, cpu_before) = (Instant::now(), processes::cpu_time());
+    let started = Instant::now();
+    let cpu_before = processes::cpu_time();
     let missing_tools = tools::names(&setup.toolbox.missing_of(&group.needs.tools()));
     let result = Row { group: group.name.clone(), missing_tools, ..Row::default() };
     let mut run = GroupRun { setup, group, temp_dir: temp_dir.path(), result };

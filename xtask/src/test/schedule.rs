@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn cpu_bound_jobs_run_only_beside_light_jobs() {
-        let (events, barrier) = (Mutex::new(Vec::new()), Barrier::new(2));
+        let events = Mutex::new(Vec::new());
+        let barrier = Barrier::new(2);
         let work = |job: &u32| {
             events.lock().unwrap().push(*job);
             // The first CPU-bound job finishes only after the light one has started.
@@ -78,7 +79,9 @@ mod tests {
 
     #[test]
     fn every_job_runs_once_within_limits() {
-        let (running, peak, barrier) = (AtomicUsize::new(0), AtomicUsize::new(0), Barrier::new(2));
+        let running = AtomicUsize::new(0);
+        let peak = AtomicUsize::new(0);
+        let barrier = Barrier::new(2);
         let work = |job: &u32| {
             peak.fetch_max(running.fetch_add(1, SeqCst) + 1, SeqCst);
             barrier.wait();

@@ -30,7 +30,8 @@ impl GroupRun<'_> {
     }
 
     fn run_rust_under_wine(&mut self, shim: &Path) -> io::Result<()> {
-        let (root, redis) = (self.setup.root, RedisServer::start());
+        let root = self.setup.root;
+        let redis = RedisServer::start();
         let wine = [("WINEPREFIX", self.temp_dir.join("wine")), ("WINEPATH", shim.to_path_buf())];
         let mut cargo = cross::cargo(root, "test", cross::WINDOWS_TARGET)?;
         cargo.args(cross::TEST_CRATES).args(CARGO_TEST_ARGS.split(' '));

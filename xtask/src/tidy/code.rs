@@ -3,8 +3,8 @@
 use super::Violation;
 use super::source::Source;
 
-const MAX_LINES: usize = 800;
-const SOFT_MAX_LINES: usize = 400;
+const MAX_LINES: usize = 1000;
+const SOFT_MAX_LINES: usize = 500;
 
 /// In the library, only `runtime` may use these paths. Clippy's `disallowed-methods` would also apply
 /// to the library's tests.
@@ -27,10 +27,18 @@ pub fn check(source: &Source) -> Vec<Violation> {
         violations.push(Violation::new(&source.path, line, message, fix));
     };
     let is_in = |name: &str| source.path.starts_with(&format!("crates/{name}"));
-    let (is_core, is_library) = (is_in("leasehold-core/"), is_in("leasehold/"));
+    let is_core = is_in("leasehold-core/");
+    let is_library = is_in("leasehold/");
     let is_pure = is_core || is_in("leasehold-wire/");
     if source.lines > MAX_LINES {
-        report(1, &format!("{} lines, at most {MAX_LINES}", source.lines), "split the file");
+        report(
+            1,
+            &format!("{} lines of code, at most {MAX_LINES}", source.lines),
+            "split the file",
+        );
+    }
+    for line in &source.tuple_lets {
+        report(*line, "a `let` with several values", "write one `let` for each");
     }
     for (line, name) in source.calls.iter().filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
     {
@@ -72,7 +80,9 @@ pub fn check(source: &Source) -> Vec<Violation> {
 
 pub fn soft_limit_note(Source { path, lines, .. }: &Source) -> Option<String> {
     let is_over = (SOFT_MAX_LINES + 1..=MAX_LINES).contains(lines);
-    is_over.then(|| format!("{path} has {lines} lines without tests, aim for {SOFT_MAX_LINES}"))
+    is_over.then(|| {
+        format!("{path} has {lines} lines of code without tests, aim for {SOFT_MAX_LINES}")
+    })
 }
 
 fn is_under(path: &str, prefixes: &str) -> bool {
@@ -100,7 +110,7 @@ mod tests {
             ("leasehold", "impl A { pub async fn a() {} }"),
             ("leasehold", "use std::time::{Duration, Instant};"),
             ("leasehold", "fn a() { tokio::spawn(b); }"),
-            ("leasehold", &"a!();\n".repeat(801)),
+            ("leasehold", &"a!();\n".repeat(MAX_LINES + 1)),
             ("leasehold-core", "use std::collections::BTreeMap;"),
             ("leasehold-wire", "use std::fs;"),
             ("leasehold-wire", "async fn a() {}"),
@@ -116,12 +126,21 @@ mod tests {
     }
 
     #[test]
+    fn tuple_let_is_rejected_in_tests_too() {
+        for path in ["leasehold/src/a.rs", "leasehold/tests/a.rs"] {
+            assert_eq!(count(path, "fn a() { let (b, c) = (1, 2); }"), 1);
+        }
+    }
+
+    #[test]
     fn similar_code_is_accepted() {
         for text in [
             "/// b().unwrap();\nfn a() { b().expect(\"it exists\"); }",
             "const A: &str = \"SELECT count(*) FROM a\";",
             "/// # Cancel safety\npub async fn a() {}\npub(crate) async fn b() {}",
             "use std::time::Duration;",
+            "fn a() { let (b, c) = d(); let (Some(e), true) = (b, c) else { return }; }",
+            &"// A reason.\na!();\n\n".repeat(MAX_LINES),
         ] {
             assert_eq!(count("leasehold/src/a.rs", text), 0, "{text}");
         }

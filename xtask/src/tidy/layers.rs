@@ -98,7 +98,8 @@ fn resolve<'a>(
 }
 
 fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
-    let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
+    let mut reached = BTreeSet::new();
+    let mut next = vec![from];
     while let Some(file) = next.pop() {
         let used = graph.get(file).into_iter().flat_map(BTreeMap::keys);
         next.extend(used.filter(|&&file| reached.insert(file)));
@@ -108,7 +109,8 @@ fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
 
 /// Returns the rule that a dependency between two files violates, if any.
 fn violated_rule(from: &str, to: &str) -> Option<&'static str> {
-    let ((root, from), (_, to)) = (module_of(from)?, module_of(to)?);
+    let (root, from) = module_of(from)?;
+    let (_, to) = module_of(to)?;
     let (_, layers) = LAYERS.iter().find(|(folder, _)| *folder == root)?;
     let layer = |path: &[&str]| match path.first() {
         Some(top) => layers.split(' ').position(|layer| layer == *top),

@@ -57,7 +57,8 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
 
 /// Returns a crate's non-test dependencies, each with its line number.
 fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
-    let (mut section, mut found) = ("", Vec::new());
+    let mut section = "";
+    let mut found = Vec::new();
     for (number, line) in (1..).zip(manifest.lines().map(str::trim)) {
         if let Some(header) = line.strip_prefix('[') {
             section = header.trim_end_matches(']');

@@ -51,7 +51,8 @@ pub fn check(root: &Path) -> std::io::Result<Findings> {
 }
 
 fn check_files(files: &[TextFile]) -> Findings {
-    let (mut sources, mut violations) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut violations = Vec::new();
     for file in files {
         violations.extend(text::check(file));
         violations.extend(scripts::check(file));
@@ -59,7 +60,8 @@ fn check_files(files: &[TextFile]) -> Findings {
         match file.ends_with(".rs").then(|| Source::parse(file)) {
             Some(Ok(source)) => sources.push(source),
             Some(Err(error)) => {
-                let (line, message) = (error.span().start().line, error.to_string());
+                let line = error.span().start().line;
+                let message = error.to_string();
                 violations.push(Violation::new(&file.path, line, message, "fix the syntax"));
             }
             None => {}

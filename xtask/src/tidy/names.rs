@@ -51,7 +51,8 @@ fn is_clash(one: &TypeDecl, other: &TypeDecl) -> bool {
 
 /// Returns true if both files are in the same crate, and do not belong to different stores.
 fn share_scope(one: &str, other: &str) -> bool {
-    let (one, other) = (scope_of(one), scope_of(other));
+    let one = scope_of(one);
+    let other = scope_of(other);
     one.starts_with(other) || other.starts_with(one)
 }
 

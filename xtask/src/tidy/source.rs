@@ -1,6 +1,7 @@
 //! Collects the facts about a Rust file that the checks need, using `syn`.
 
 use crate::tree::TextFile;
+use std::ops::RangeInclusive;
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
@@ -9,12 +10,14 @@ use syn::{Attribute, Expr, Item, Token, UseTree};
 /// A line number with the path, name or string that is on that line.
 pub type Located = (usize, String);
 
-/// A parsed Rust file. Only `lines` counts anything from test files.
+/// A parsed Rust file. Only `lines` and `tuple_lets` count anything from test files.
 #[derive(Debug, Default)]
 pub struct Source {
     pub path: String,
-    /// The number of lines outside `#[cfg(test)]` items.
+    /// The number of lines of code outside `#[cfg(test)]` items, without blank lines and comments.
     pub lines: usize,
+    /// The lines of statements like `let (a, b) = (x, y);`.
+    pub tuple_lets: Vec<usize>,
     /// The paths in imports and in code, such as `std::time::Duration`.
     pub paths: Vec<Located>,
     /// The names that imports bind, each with its path.
@@ -27,6 +30,7 @@ pub struct Source {
     /// The public async functions that have no `# Cancel safety` section.
     pub undocumented_futures: Vec<Located>,
     pub async_lines: Vec<usize>,
+    test_lines: Vec<RangeInclusive<usize>>,
     in_test: bool,
     depth: usize,
 }
@@ -37,9 +41,17 @@ impl Source {
     /// # Errors
     /// Returns the first syntax error.
     pub fn parse(file: &TextFile) -> syn::Result<Source> {
-        let (path, lines) = (file.path.clone(), file.text.lines().count());
-        let mut source = Source { in_test: is_test_file(&path), path, lines, ..Source::default() };
+        let path = file.path.clone();
+        let mut source = Source { in_test: is_test_file(&path), path, ..Source::default() };
         source.visit_file(&syn::parse_file(&file.text)?);
+
+        let is_code = |line: &str| !line.is_empty() && !line.starts_with("//");
+        let is_test = |number: &usize| source.test_lines.iter().any(|it| it.contains(number));
+        source.lines = (1..)
+            .zip(file.text.lines())
+            .filter(|(number, line)| is_code(line.trim()) && !is_test(number))
+            .count();
+
         Ok(source)
     }
 
@@ -82,7 +94,7 @@ impl Visit<'_> for Source {
         let was_in_test = self.in_test;
         if !was_in_test && attributes.iter().any(is_cfg_test) {
             self.in_test = true;
-            self.lines -= item.span().end().line + 1 - line_of(item);
+            self.test_lines.push(line_of(item)..=item.span().end().line);
         }
         let name = name.filter(|_| self.depth == 0 && !self.in_test);
         self.types.extend(name.map(|name| (line_of(name), name.to_string())));
@@ -115,6 +127,17 @@ impl Visit<'_> for Source {
         self.async_lines
             .extend(sig.asyncness.iter().filter(|_| !self.in_test).map(|_| line_of(&sig.ident)));
         visit::visit_signature(self, sig);
+    }
+
+    fn visit_local(&mut self, local: &syn::Local) {
+        // With `else`, the statement tests several values at once, which separate ones cannot.
+        if let (syn::Pat::Tuple(_), Some(init)) = (&local.pat, &local.init)
+            && matches!(*init.expr, Expr::Tuple(_))
+            && init.diverge.is_none()
+        {
+            self.tuple_lets.push(line_of(local));
+        }
+        visit::visit_local(self, local);
     }
 
     fn visit_expr(&mut self, expr: &Expr) {

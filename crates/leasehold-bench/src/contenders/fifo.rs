@@ -64,7 +64,8 @@ pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Error> {
         release: Script::new(include_str!("../lua/fifo_release.lua")),
     });
     let new_handle = |key: &String| {
-        let (connection, shared) = (connection.clone(), Arc::clone(&shared));
+        let connection = connection.clone();
+        let shared = Arc::clone(&shared);
         Fifo {
             connection,
             shared,

@@ -30,7 +30,8 @@ pub fn connect(
     let client = redis::Client::open(url)?;
     let new_handle = |key: &String| {
         let connection = client.get_connection()?;
-        let (key, stop) = (key.clone(), Arc::clone(stop));
+        let key = key.clone();
+        let stop = Arc::clone(stop);
         Ok(Poll { connection, release: Script::new(RELEASE), key, id: String::new(), delay, stop })
     };
     keys.iter().map(new_handle).collect()

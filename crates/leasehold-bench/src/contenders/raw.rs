@@ -16,7 +16,8 @@ pub fn run(url: &str, keys: &[String], plan: &Plan) -> Result<Vec<Record>, Error
     let script = Script::new(RELEASE);
     exchange(&mut socket, &encode(&["SCRIPT", "LOAD", RELEASE]), "$40\r\n".len() + 42)?;
     clock::sleep_until(plan.start);
-    let (ttl, hash) = (TTL.as_millis().to_string(), script.get_hash());
+    let ttl = TTL.as_millis().to_string();
+    let hash = script.get_hash();
     let mut records = Vec::new();
     loop {
         let queued = clock::now();

@@ -38,7 +38,8 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
         let server = PostgresServer::start_with(&[&DURABLE_COMMITS[..], &SLOW_COMMITS].concat());
         server.query(lock_table_sql(0));
         let database = Database { name: "PostgreSQL, 2 ms per commit", url: server.url() };
-        let (load, peer) = (Load::OwnLocks(64), Peer::LockTable);
+        let load = Load::OwnLocks(64);
+        let peer = Peer::LockTable;
         let matchup = Matchup { load, peer, peer_load: load, min_ratio: Some(0.8) };
         matchup.run(&database, options, &mut section).await?;
         drop(server);
@@ -159,7 +160,8 @@ impl Matchup {
         let peer = format!("{} × {}", peers.len(), self.peer.label());
         let duration = Duration::from_millis(if options.quick { 300 } else { 1_500 });
         measure_rate(&mut ours, duration / 3).await?;
-        let (mut our_rates, mut peer_rates) = (Vec::new(), Vec::new());
+        let mut our_rates = Vec::new();
+        let mut peer_rates = Vec::new();
         for _ in 0..options.repeats() {
             our_rates.push(measure_rate(&mut ours, duration).await?);
             peer_rates.push(measure_rate(&mut peers, duration).await?);
@@ -169,7 +171,8 @@ impl Matchup {
         let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
         let [our_rate, peer_rate] =
             [&our_rates, &peer_rates].map(|rates| table::number(median(rates)));
-        let (load, ratio) = (self.load.label(), median(&ratios));
+        let load = self.load.label();
+        let ratio = median(&ratios);
         section.rows.push(row([
             database.name,
             &load,
@@ -201,7 +204,8 @@ async fn our_tasks(url: &str, load: Load) -> Result<Vec<Task>, Error> {
 }
 
 async fn measure_rate(tasks: &mut Vec<Task>, duration: Duration) -> Result<f64, Error> {
-    let (start, mut running) = (Instant::now(), JoinSet::new());
+    let start = Instant::now();
+    let mut running = JoinSet::new();
     for mut task in tasks.drain(..) {
         running.spawn(async move {
             let mut cycles = 0_u32;

@@ -20,10 +20,13 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
     worker.step("acquire")?;
     let acquire_s = started.elapsed().as_secs_f64();
     server.query::<()>(&["CONFIG", "RESETSTAT"])?;
-    let (started, cpu, before) = (Instant::now(), server.cpu_time()?, worker.step("status")?);
+    let started = Instant::now();
+    let cpu = server.cpu_time()?;
+    let before = worker.step("status")?;
     sleep(Duration::from_secs(seconds));
     let after = worker.step("status")?;
-    let (elapsed, cpu) = (started.elapsed().as_secs_f64(), server.cpu_time()? - cpu);
+    let elapsed = started.elapsed().as_secs_f64();
+    let cpu = server.cpu_time()? - cpu;
     let requests = Kind::Ours.count_requests(&server.command_counts()?, false) as f64 / elapsed;
     if !options.quick {
         worker.step("release")?;

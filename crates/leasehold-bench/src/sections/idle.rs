@@ -66,10 +66,13 @@ fn measure_idle(
     // By then every waiter has sent its first request.
     sleep(Duration::from_millis(500));
     server.query::<()>(&["CONFIG", "RESETSTAT"])?;
-    let (started, client, cpu) = (Instant::now(), waiters.step("status")?.cpu, server.cpu_time()?);
+    let started = Instant::now();
+    let client = waiters.step("status")?.cpu;
+    let cpu = server.cpu_time()?;
     sleep(duration);
     let requests = kind.count_requests(&server.command_counts()?, true);
-    let (client, cpu) = (waiters.step("status")?.cpu - client, server.cpu_time()? - cpu);
+    let client = waiters.step("status")?.cpu - client;
+    let cpu = server.cpu_time()? - cpu;
     let seconds = started.elapsed().as_secs_f64();
     if let Some(mut holder) = holder {
         waiters.step("release")?;

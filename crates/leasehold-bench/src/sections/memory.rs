@@ -34,7 +34,9 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
         (bare.join(), held.join(), waiting)
     });
     let panicked = |_| "a memory measurement panicked";
-    let (bare, held, waiting) = (bare.map_err(panicked)??, held.map_err(panicked)??, waiting?);
+    let bare = bare.map_err(panicked)??;
+    let held = held.map_err(panicked)??;
+    let waiting = waiting?;
     let intro = format!(
         "`used_memory` without connection buffers and Lua garbage, on a dedicated server, in the last of several rounds: {count} held locks of one client, {waiters} waiters of one \
          client for one lock. The registry tells `list` and `inspect` who holds and waits."
@@ -117,7 +119,8 @@ fn wait_until_stable(server: &mut Server, tolerance: f64, period: Duration) -> R
         sleep(Duration::from_millis(100));
         let current = (registry_bytes(server)?, used_memory(server)?);
         if current.0 != last.0 || (current.1 - last.1).abs() > tolerance {
-            (last, stable_since) = (current, Instant::now());
+            last = current;
+            stable_since = Instant::now();
         }
     }
     Ok(())

@@ -35,7 +35,8 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
     };
     for kind in [Kind::OursViaRedis, Kind::Fifo].into_iter().take(if options.quick { 1 } else { 2 })
     {
-        let (mut short, mut long) = (Vec::new(), Vec::new());
+        let mut short = Vec::new();
+        let mut long = Vec::new();
         let repeats = match (options.quick, kind) {
             (true, _) => 1,
             (false, Kind::Fifo) => 2,

@@ -44,7 +44,8 @@ pub fn measure_distance(_: &mut Server, options: &Options) -> Result<Section, Er
         }
     }
     for (p50, (servers, _, _, base)) in best.into_iter().zip(CASES) {
-        let (ratio, base) = (p50 / best[base], CASES[base].0);
+        let ratio = p50 / best[base];
+        let base = CASES[base].0;
         section.rows.push(row([servers, &table::time(p50), &table::number(ratio), base]));
         if servers != base {
             let name = format!("redlock: {servers}, against {base}, lock and release");
@@ -135,9 +136,11 @@ pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error
         ]));
         let name =
             |metric| format!("redlock: {count} clients against the published algorithm, {metric}");
-        let (actual, passed) = (table::ratio(&grants), median(grants) >= 0.8);
+        let actual = table::ratio(&grants);
+        let passed = median(grants) >= 0.8;
         section.checks.push(Check::new(name("grants/s"), "≥ 0.8 ×".into(), actual, passed));
-        let (actual, passed) = (table::ratio(&waits), median(waits) <= 0.5);
+        let actual = table::ratio(&waits);
+        let passed = median(waits) <= 0.5;
         section.checks.push(Check::new(name("p99 wait"), "≤ 0.5 ×".into(), actual, passed));
     }
     Ok(section)

@@ -73,7 +73,8 @@ impl NativeLock {
     async fn postgres(url: &str) -> Result<NativeLock, Error> {
         let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
         tokio::spawn(connection);
-        let (lock, unlock) = ("SELECT pg_advisory_lock(7)", "SELECT pg_advisory_unlock(7)");
+        let lock = "SELECT pg_advisory_lock(7)";
+        let unlock = "SELECT pg_advisory_unlock(7)";
         let statements = [client.prepare(lock).await?, client.prepare(unlock).await?];
         Ok(NativeLock::Postgres(client, statements))
     }
@@ -123,15 +124,18 @@ struct Stats {
 async fn compare(native: &mut NativeLock, url: &str, options: &Options) -> Result<Stats, Error> {
     let duration = Duration::from_millis(if options.quick { 300 } else { 2_000 });
     let lock = Client::connect(url).await?.mutex("free")?;
-    let (mut cycles, mut ratios) = (Vec::new(), Vec::new());
+    let mut cycles = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..options.repeats() {
-        let (started, mut count) = (Instant::now(), 0_u32);
+        let started = Instant::now();
+        let mut count = 0_u32;
         while started.elapsed() < duration {
             lock.acquire().await?.release().await?;
             count += 1;
         }
         let ours = f64::from(count) / started.elapsed().as_secs_f64();
-        let (started, mut count) = (Instant::now(), 0_u32);
+        let started = Instant::now();
+        let mut count = 0_u32;
         while started.elapsed() < duration {
             native.lock_and_release().await?;
             count += 1;
@@ -151,7 +155,8 @@ fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
     let [store, name] = native.names();
     let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
     let cycles = median(&stats.cycles);
-    let (trips, wait_ratio) = (stats.hand_off.as_secs_f64() * cycles * 2.0, stats.wait_ratio);
+    let trips = stats.hand_off.as_secs_f64() * cycles * 2.0;
+    let wait_ratio = stats.wait_ratio;
     let hand_off = table::time(stats.hand_off.as_secs_f64() * 1e9);
     let [cycles_text, trips_text, ratio_text] = [cycles, trips, wait_ratio].map(table::number);
     section.rows.push(row([
@@ -184,7 +189,8 @@ fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
 /// Returns the median time from a release to the grant for a waiter of another client.
 async fn measure_hand_off(url: &str, duration: Duration) -> Result<Duration, Error> {
     let clients = [Client::connect(url).await?, Client::connect(url).await?];
-    let (started, mut latencies) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut latencies = Vec::new();
     let mut guard = clients[0].mutex("passed:on")?.acquire().await?;
     while started.elapsed() < duration {
         let next = clients[(latencies.len() + 1) % 2].mutex("passed:on")?;
@@ -205,7 +211,8 @@ async fn measure_hand_off(url: &str, duration: Duration) -> Result<Duration, Err
 /// Returns the ratio of the longest wait to the mean wait while several clients contend.
 async fn measure_wait_ratio(url: &str, duration: Duration) -> Result<f64, Error> {
     // Servers are slow at first, and all clients start at once.
-    let (warmup_end, end) = (Instant::now() + duration / 4, Instant::now() + duration);
+    let warmup_end = Instant::now() + duration / 4;
+    let end = Instant::now() + duration;
     let mut tasks = Vec::new();
     for _ in 0..CONTENDING_CLIENTS {
         let lock = Client::connect(url).await?.mutex("wanted")?;
@@ -222,7 +229,8 @@ async fn measure_wait_ratio(url: &str, duration: Duration) -> Result<f64, Error>
             Ok::<_, leasehold::Error>((waits, lock))
         }));
     }
-    let (mut waits, mut locks) = (Vec::new(), Vec::new());
+    let mut waits = Vec::new();
+    let mut locks = Vec::new();
     for task in tasks {
         let (task_waits, lock) = task.await??;
         // Keep the client open: its shutdown would disturb those that still wait.

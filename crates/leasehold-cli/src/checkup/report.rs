@@ -88,7 +88,8 @@ impl Report {
             let count = self.checks.iter().filter(|check| check.severity == severity).count();
             (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
         };
-        let (checks, notes) = (self.checks.len(), count_text(Severity::Note, "note"));
+        let checks = self.checks.len();
+        let notes = count_text(Severity::Note, "note");
         if self.worst < Severity::Warning {
             let hint = if detail == Detail::Verbose { "" } else { " (--verbose shows them)" };
             let notes = notes.map_or(String::new(), |notes| format!(", {notes}{hint}"));
@@ -149,8 +150,8 @@ fn format_finding(check: &Finding) -> String {
 /// Wraps `prefix` and `text` at spaces, and indents the continuation lines.
 fn wrap(prefix: &str, text: &str, indent: usize) -> String {
     let mut words = text.split(' ');
-    let (mut output, mut line) =
-        (String::new(), prefix.to_owned() + words.next().unwrap_or_default());
+    let mut output = String::new();
+    let mut line = prefix.to_owned() + words.next().unwrap_or_default();
     for word in words {
         if line.chars().count() + 1 + word.chars().count() > MAX_LINE_WIDTH {
             let _ = writeln!(output, "{line}");

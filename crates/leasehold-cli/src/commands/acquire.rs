@@ -31,7 +31,8 @@ struct AcquireOutput {
 
 /// Acquires and detaches the lock, and prints its claim id.
 pub fn acquire(args: Acquire) -> Result<Code, Fault> {
-    let (result, waiting) = (try_acquire(&args), args.waiting.to_options());
+    let result = try_acquire(&args);
+    let waiting = args.waiting.to_options();
     let is_busy = matches!(&result, Err(fault) if fault.code == exit::BUSY);
     let output = match result.map_err(|fault| waiting.apply_busy_exit(fault)) {
         Ok(output) => output,

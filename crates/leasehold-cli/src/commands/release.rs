@@ -30,7 +30,8 @@ pub fn release(args: Release) -> Result<Code, Fault> {
 }
 
 fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
-    let (name, claim) = (&args.name, parse_claim(claim_id)?);
+    let name = &args.name;
+    let claim = parse_claim(claim_id)?;
     let releasing = async |client: &Client| client.detached_hold(name, claim)?.release().await;
     let released = with_client(&args.store.to_options(), releasing)?;
     let taken_by = match released {
@@ -44,7 +45,8 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
 }
 
 fn force_release(args: &Release) -> Result<Code, Fault> {
-    let (name, now) = (&args.name, args.now);
+    let name = &args.name;
+    let now = args.now;
     let revoked =
         with_client(&args.store.to_options(), async |client| revoke(client, name, now).await)?;
     if args.json {

@@ -16,7 +16,8 @@ struct ResizeOutput {
 
 /// Changes the number of permits, and prints the previous number.
 pub fn resize(args: Resize) -> Result<Code, Fault> {
-    let (name, permits) = (&args.name, args.permits);
+    let name = &args.name;
+    let permits = args.permits;
     let (before, waiters) = with_client(&args.store.to_options(), async |client| {
         Ok(match client.resize(name, permits).await? {
             None => (None, client.inspect(name).await?.waiters.len()),

@@ -58,7 +58,8 @@ async fn release_all(
     cooldown_end: Instant,
     retry_until: Instant,
 ) -> Option<bool> {
-    let (mut are_released, mut timeouts) = (true, 0);
+    let mut are_released = true;
+    let mut timeouts = 0;
     for hold in holds {
         let cooldown = cooldown_end.since(now()).max(Duration::from_millis(hold.delay_ms));
         let limit = RELEASE_TIMEOUT.max(retry_until.since(now()));

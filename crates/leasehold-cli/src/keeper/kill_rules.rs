@@ -112,7 +112,8 @@ impl TreeRules {
 
     /// Handles the report that the store has lost the lease.
     pub fn on_lost(&mut self, now: Instant) -> Option<TreeAction> {
-        (self.is_releasable, self.reported_lost) = (false, true);
+        self.is_releasable = false;
+        self.reported_lost = true;
         self.handle_loss(now)
     }
 

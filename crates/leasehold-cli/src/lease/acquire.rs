@@ -84,7 +84,8 @@ impl<'a> LockClient<'a> {
         let outages = Arc::new(OutageReporter::new(store, request.quiet));
         let (sender, fatal) = unbounded_channel();
         let observer = Arc::new(FailureObserver { outages: Arc::clone(&outages), fatal: sender });
-        let (started, deadline) = (now(), Instant::FAR);
+        let started = now();
+        let deadline = Instant::FAR;
         LockClient { request, store, outages, client: None, started, deadline, observer, fatal }
     }
 
@@ -115,7 +116,8 @@ impl<'a> LockClient<'a> {
     }
 
     async fn connect_and_wait(&mut self, name: &str) -> Result<Guard, Fault> {
-        let (request, is_first) = (self.request, self.client.is_none());
+        let request = self.request;
+        let is_first = self.client.is_none();
         let client = self.connect(name).await?;
         let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
         if let Some(warning) = client.lock_warning(name).filter(|_| !request.quiet) {
@@ -167,7 +169,8 @@ impl<'a> LockClient<'a> {
             return Ok(client.clone());
         }
         let mut backoff = Duration::from_millis(100);
-        let (mut attempt_timeout, mut last_error) = (Duration::MAX, None);
+        let mut attempt_timeout = Duration::MAX;
+        let mut last_error = None;
         loop {
             let is_first = last_error.is_none();
             let attempt = timeout(attempt_timeout, self.store.connect_with(self.builder())).await;
@@ -332,7 +335,8 @@ async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
 
 /// Tells monitors which outer runs this wait blocks, so that they can find deadlocks among them.
 async fn post_nesting(client: &Client) -> Infallible {
-    let (mut previous_runs, mut posted) = (Vec::new(), Vec::new());
+    let mut previous_runs = Vec::new();
+    let mut posted = Vec::new();
     while !nested::outer_locks().is_empty() {
         let runs = nested::blocked_runs();
         // One check is not enough: a script may be between two of its commands.

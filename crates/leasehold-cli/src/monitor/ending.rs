@@ -149,7 +149,8 @@ mod tests {
 
     /// Returns the endings that the last snapshot shows. `None` is a failed poll.
     fn endings<const N: usize>(polls: [Option<Snapshot>; N]) -> Vec<Ending> {
-        let (mut tracker, mut ended) = (Tracker::new(Duration::from_secs(1)), Vec::new());
+        let mut tracker = Tracker::new(Duration::from_secs(1));
+        let mut ended = Vec::new();
         for poll in polls {
             match poll {
                 Some(snapshot) => ended = tracker.update(&snapshot),

@@ -36,9 +36,10 @@ impl Filter<'_> {
 
 /// Returns true if the whole `name` matches: `*` stands for any text, `?` for one character.
 pub fn glob_match(pattern: &str, name: &str) -> bool {
-    let (pattern, name): (Vec<char>, Vec<char>) =
-        (pattern.chars().collect(), name.chars().collect());
-    let (mut pat_pos, mut name_pos) = (0, 0);
+    let pattern: Vec<char> = pattern.chars().collect();
+    let name: Vec<char> = name.chars().collect();
+    let mut pat_pos = 0;
+    let mut name_pos = 0;
     // The last star, and where its match ends. Only this star ever needs backtracking.
     let mut star = None;
     while name_pos < name.len() {
@@ -48,12 +49,14 @@ pub fn glob_match(pattern: &str, name: &str) -> bool {
                 pat_pos += 1;
             }
             Some(&next) if next == '?' || next == name[name_pos] => {
-                (pat_pos, name_pos) = (pat_pos + 1, name_pos + 1)
+                pat_pos = pat_pos + 1;
+                name_pos = name_pos + 1;
             }
             _ => match star {
                 Some((star_pos, from)) => {
                     star = Some((star_pos, from + 1));
-                    (pat_pos, name_pos) = (star_pos + 1, from + 1);
+                    pat_pos = star_pos + 1;
+                    name_pos = from + 1;
                 }
                 None => return false,
             },

@@ -29,6 +29,7 @@ pub fn usage(at_ms: u64, holds: u64) -> Option<Usage> {
 
 pub fn lock_with(name: &str, holders: Vec<ClaimInfo>, waiters: Vec<ClaimInfo>) -> Inspection {
     let mut lock = Inspection::free(ResourceName::new(name).expect("the name is legal"));
-    (lock.holders, lock.waiters) = (holders, waiters);
+    lock.holders = holders;
+    lock.waiters = waiters;
     lock
 }

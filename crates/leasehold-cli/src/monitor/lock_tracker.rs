@@ -69,7 +69,8 @@ impl LockTracker {
         lock: &Inspection,
         ended: &mut Vec<EndedClaim>,
     ) -> u32 {
-        let (resource, time) = (&lock.resource, window.time);
+        let resource = &lock.resource;
+        let time = window.time;
         self.permits = lock.permits;
         let mut old = std::mem::take(&mut self.holds);
         let mut changed = 0;

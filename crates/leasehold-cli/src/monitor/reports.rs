@@ -39,7 +39,8 @@ impl ClientReports {
         if report.at_ms <= self.last.at_ms {
             return 0;
         }
-        let (mut per_lock, zero) = (Vec::new(), LockUsage::default());
+        let mut per_lock = Vec::new();
+        let zero = LockUsage::default();
         for new in &report.locks {
             let is_same = |old: &&LockUsage| (&old.name, old.since_ms) == (&new.name, new.since_ms);
             let old = self.last.locks.iter().find(is_same).unwrap_or(&zero);
@@ -59,7 +60,8 @@ impl ClientReports {
         let active_ms = (now.saturating_sub(before) + IDLE_TIMEOUT).as_millis() as u64;
         let from_ms = self.last.at_ms.max(report.at_ms.saturating_sub(active_ms));
         self.deltas.push_back(ReportDelta { from_ms, to_ms: report.at_ms, holds, locks: per_lock });
-        (self.last, self.seen) = (report.clone(), now);
+        self.last = report.clone();
+        self.seen = now;
         holds
     }
 

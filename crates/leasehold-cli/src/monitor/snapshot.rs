@@ -93,7 +93,8 @@ pub async fn poll_store(
     loop {
         let start = clock();
         client.inspect(PROBE_NAME).await?;
-        let (requested, mut listing) = (clock(), pin!(client.snapshot()));
+        let requested = clock();
+        let mut listing = pin!(client.snapshot());
         let result = loop {
             match timeout(PROGRESS_INTERVAL, &mut listing).await {
                 Ok(result) => break result,

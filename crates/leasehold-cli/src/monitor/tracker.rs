@@ -49,15 +49,19 @@ impl Tracker {
 
     /// Applies a snapshot and returns the claims that have ended. The first one counts no changes.
     pub fn update(&mut self, snapshot: &Snapshot) -> Vec<EndedClaim> {
-        let (time, listed, before) = (snapshot.time, &snapshot.locks, self.last_poll);
+        let time = snapshot.time;
+        let listed = &snapshot.locks;
+        let before = self.last_poll;
         self.apply_notices(snapshot);
         let window =
             PollWindow { data_loss: self.find_data_loss(snapshot), ..self.window_until(time) };
-        (self.window, self.last_poll) = (window, time.received);
+        self.window = window;
+        self.last_poll = time.received;
         self.generation.clone_from(&snapshot.generation);
         let is_first = self.first_poll.is_none();
         self.first_poll.get_or_insert(time.requested);
-        let (mut changes, mut ended) = (0, Vec::new());
+        let mut changes = 0;
+        let mut ended = Vec::new();
         for lock in listed {
             let state = self.locks.entry(lock.resource.clone()).or_default();
             state.last_seen = time.received;
@@ -91,7 +95,8 @@ impl Tracker {
 
     /// Applies an inspection of one lock between two polls, and returns its ended claims.
     pub fn update_lock(&mut self, time: PollTime, lock: &Inspection) -> Vec<EndedClaim> {
-        let (window, mut ended) = (self.window_until(time), Vec::new());
+        let window = self.window_until(time);
+        let mut ended = Vec::new();
         let state = self.locks.entry(lock.resource.clone()).or_default();
         let changes = state.update(window, lock, &mut ended);
         state.add_changes(time, changes);
@@ -201,7 +206,9 @@ impl Tracker {
 
     /// Applies the clients' reports, and returns their number of holds within the rate period.
     fn apply_reports(&mut self, usage: &Usage, is_first: bool, before: Duration) -> f64 {
-        let (now, period, locks) = (self.last_poll, self.period, &mut self.locks);
+        let now = self.last_poll;
+        let period = self.period;
+        let locks = &mut self.locks;
         for (client, report) in &usage.clients {
             let is_old = is_first || Duration::from_millis(report.at_ms) > period;
             let start =
@@ -215,7 +222,8 @@ impl Tracker {
     }
 
     fn update_rates(&mut self, reported: f64) {
-        let (now, period) = (self.last_poll, self.period);
+        let now = self.last_poll;
+        let period = self.period;
         let seconds = now.saturating_sub(self.first_poll.unwrap_or(now)).min(period).as_secs_f64();
         let rate = |holds: f64| (holds / seconds.max(1.0) * 10.0).round() / 10.0;
         let polled = |changes: &VecDeque<(_, u32)>| changes.iter().map(|it| f64::from(it.1)).sum();

@@ -127,7 +127,8 @@ pub fn list_table(locks: &[Inspection]) -> String {
 
 /// Returns the first columns of `list` and `top`: the name, the holder, its time and its lease.
 pub fn summary_columns(lock: &Inspection) -> [String; 4] {
-    let (holder, count) = (lock.holders.first(), lock.holders.len());
+    let holder = lock.holders.first();
+    let count = lock.holders.len();
     let more = if count > 1 { format!(" +{}", count - 1) } else { String::new() };
     [
         printable(lock.resource.as_str()),
@@ -322,7 +323,8 @@ mod tests {
     #[test]
     fn permits_are_shown_only_for_shared_locks() {
         let mut lock = lock();
-        (lock.holders[0].permits, lock.waiters[0].permits) = (Some(2), Some(65_536));
+        lock.holders[0].permits = Some(2);
+        lock.waiters[0].permits = Some(65_536);
         let mut mutex = Inspection::free(ResourceName::new("a").unwrap());
         mutex.holders.push(ClaimInfo::default());
         mutex.holders[0].permits = Some(1);

@@ -394,7 +394,8 @@ fn canonical_url(url: &str) -> String {
     if parsed.scheme() != Some(Scheme::Sqlite) {
         return url.into();
     }
-    let (path, query) = (parsed.path(), parsed.query().unwrap_or_default());
+    let path = parsed.path();
+    let query = parsed.query().unwrap_or_default();
     let full = fs::canonicalize(path)
         .or_else(|_| std::path::absolute(path))
         .unwrap_or_else(|_| path.into());

@@ -32,7 +32,8 @@ impl NoticeBudget {
     /// Returns how many of the `wanted` notices may be posted.
     fn take(&mut self, now: Instant, wanted: usize) -> usize {
         if now >= self.refills_at {
-            (self.remaining, self.refills_at) = (MAX_NOTICES, now + REFILL_INTERVAL);
+            self.remaining = MAX_NOTICES;
+            self.refills_at = now + REFILL_INTERVAL;
         }
         let taken = wanted.min(self.remaining);
         self.remaining -= taken;
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn notices_are_rate_limited_and_budget_refills() {
-        let (mut budget, start) = (NoticeBudget::new(), Instant::from_nanos(1));
+        let mut budget = NoticeBudget::new();
+        let start = Instant::from_nanos(1);
 
         assert_eq!((0..10_000).map(|_| budget.take(start, 1)).sum::<usize>(), MAX_NOTICES);
         assert_eq!(budget.take(start + REFILL_INTERVAL, 2), 2);

@@ -41,7 +41,8 @@ pub async fn revoke(
 /// Errors of [`Client::revoke`].
 pub async fn revoke_holds(client: &Client, name: &str, immediately: bool) -> Result<usize, Error> {
     let (before, holds) = join(client.inspect(name), client.revoke(name, immediately)).await;
-    let (holders, holds) = (before.map(|lock| lock.holders).unwrap_or_default(), holds?);
+    let holders = before.map(|lock| lock.holders).unwrap_or_default();
+    let holds = holds?;
     let active = holders.iter().filter(|holder| holds > 0 && holder.state != ClaimState::Cooldown);
     let claims = active.filter_map(|holder| holder.claim);
     notices::post(client, claims.map(Notice::Revoked).collect()).await;

@@ -56,7 +56,10 @@ pub fn current_url(file: &Path, first: &str) -> String {
     });
     let mut state = state();
     match result {
-        Ok(url) => (state.last_good, state.problem) = (Some(url), None),
+        Ok(url) => {
+            state.last_good = Some(url);
+            state.problem = None;
+        }
         Err(problem) if state.problem.as_ref() != Some(&problem) => {
             let file = file.display();
             print_message(format_args!(

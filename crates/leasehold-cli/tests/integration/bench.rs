@@ -44,13 +44,15 @@ fn check_benchmark(dir: &TestDir, url: &str) {
         (&0.into(), &0.into()),
         "{report}"
     );
-    let (uncontended, contended, hand_off) =
-        (&report["uncontended"], &report["contended"], &report["hand_off"]);
+    let uncontended = &report["uncontended"];
+    let contended = &report["contended"];
+    let hand_off = &report["hand_off"];
     for (count, rate) in [
         (&uncontended["cycles"], &uncontended["cycles_per_s"]),
         (&contended["hand_offs"], &contended["hand_offs_per_s"]),
     ] {
-        let (count, rate) = (count.as_f64().unwrap(), rate.as_f64().unwrap());
+        let count = count.as_f64().unwrap();
+        let rate = rate.as_f64().unwrap();
         // Each measurement lasts at least one second.
         assert!(count > 0.0 && rate > 0.0 && rate <= count + 0.1, "{report}");
     }
@@ -108,7 +110,8 @@ fn check_exact_sale(dir: &TestDir, url: &str) {
         (0, "", &true.into()),
         "{report}"
     );
-    let (checked, unchecked) = (&report["runs"][0], &report["runs"][1]);
+    let checked = &report["runs"][0];
+    let unchecked = &report["runs"][1];
     for (key, expected) in [
         ("sold", 60),
         ("oversold", 0),

@@ -22,8 +22,10 @@ struct FakeCloud {
 
 impl FakeCloud {
     fn start() -> FakeCloud {
-        let (bucket, requests) = (FakeBucket::start(), Arc::new(Mutex::new(Vec::new())));
-        let (log, sts_error) = (Arc::clone(&requests), Arc::new(Mutex::new(None)));
+        let bucket = FakeBucket::start();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&requests);
+        let sts_error = Arc::new(Mutex::new(None));
         let error = Arc::clone(&sts_error);
         bucket.set_quirk(move |contents, request| {
             let authorization = request.headers.get("authorization").map_or("", String::as_str);
@@ -45,8 +47,10 @@ impl FakeCloud {
 
     /// Points every default cloud endpoint at the fake server.
     fn leasehold(&self, scheme: &str, args: &[&str], vars: EnvVars<'_>) -> Command {
-        let (mut command, address) = (self.dir.leasehold(args), &self.address);
-        let (home, host) = (self.dir.path(""), address.trim_start_matches("http://"));
+        let mut command = self.dir.leasehold(args);
+        let address = &self.address;
+        let home = self.dir.path("");
+        let host = address.trim_start_matches("http://");
         command
             .env_clear()
             .env("HOME", &home)

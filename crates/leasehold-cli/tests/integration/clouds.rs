@@ -94,7 +94,8 @@ fn clock_skew_is_reported_on_s3() {
 #[test]
 fn clock_skew_does_not_break_exclusion_on_kubernetes() {
     let server = KubeServer::start();
-    let (dir, url) = (TestDir::new(), server.url());
+    let dir = TestDir::new();
+    let url = server.url();
     let leasehold = |args: &[&str]| {
         let mut command = dir.leasehold(args);
         command.env("LEASEHOLD_URL", &url);
@@ -158,7 +159,8 @@ fn manifest_and_command(document: &str, kind: &str) -> (String, Vec<String>) {
 /// The API server accepts them, and only one replica runs the command at a time.
 #[test]
 fn documented_kubernetes_manifests_work() {
-    let (server, bucket) = (KubeServer::start(), MinioServer::start());
+    let server = KubeServer::start();
+    let bucket = MinioServer::start();
     let document = include_str!("../../../../docs/stores/kubernetes.md");
     for (kind, program, url) in
         [("Deployment", "worker", server.url()), ("CronJob", "report", bucket.url())]

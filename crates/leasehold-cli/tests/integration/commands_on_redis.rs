@@ -232,7 +232,8 @@ fn acquire_exits_if_store_stalls_after_grant() {
         env.dir.start(name, &["acquire", name, "--ttl", "10m", "--wait", wait, "--url", &url])
     };
 
-    let (mut limited, mut unlimited) = (acquire("limited", "1s"), acquire("endless", "forever"));
+    let mut limited = acquire("limited", "1s");
+    let mut unlimited = acquire("endless", "forever");
     assert_eq!(limited.wait().code(), Some(69), "{}", env.dir.read("limited.err"));
 
     let has_message = || env.dir.read("endless.err").contains("still trying").then_some(());
@@ -268,7 +269,8 @@ fn empty_list_explains_how_to_see_foreign_locks() {
 
 #[test]
 fn unresponsive_server_is_named_after_wait() {
-    let (dir, listener) = (TestDir::new(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let dir = TestDir::new();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let url = format!("redis://{address}");
     for wait in ["500ms", "3s"] {

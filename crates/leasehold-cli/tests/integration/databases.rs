@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn mysql_warns_of_lock_table_in_empty_app_database() {
-    let (dir, server) = (TestDir::new(), MysqlServer::start());
+    let dir = TestDir::new();
+    let server = MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE DATABASE new; CREATE DATABASE leasehold");
     let run =
         |database| err(&dir.output(&["run", "a", "--url", &server.url(database), "--", "true"]));
@@ -31,9 +32,11 @@ fn mysql_warns_of_lock_table_in_empty_app_database() {
 
 #[test]
 fn mysqldump_is_reported_and_blocks_only_its_database() {
-    let (dir, server) = (TestDir::new(), MysqlServer::start());
+    let dir = TestDir::new();
+    let server = MysqlServer::start();
     server.query("CREATE DATABASE leasehold; CREATE DATABASE app; USE app; CREATE TABLE big SELECT REPEAT('x', 1000) FROM seq_1_to_3000");
-    let (shared_url, own_url) = (server.url("app"), server.url("leasehold"));
+    let shared_url = server.url("app");
+    let own_url = server.url("leasehold");
     let args =
         ["run", "a", "--url", &shared_url, "--ttl", "8s", "--", "sh", "-c", "touch up; sleep 300"];
     let _holder = dir.start("holder", &args);
@@ -63,7 +66,8 @@ fn mysqldump_is_reported_and_blocks_only_its_database() {
 
 #[test]
 fn postgres_backup_works_and_public_schema_warns() {
-    let (dir, server) = (TestDir::new(), PostgresServer::start());
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
     server.query("CREATE ROLE backup LOGIN");
     let run = |url: &str| err(&dir.output(&["run", "a", "--url", url, "--", "true"]));
     assert_eq!(run(&server.url()), "");

@@ -11,12 +11,11 @@ const ACCESS_LEASE_TTL: Duration = Duration::from_secs(6);
 
 #[test]
 fn commands_use_database_when_redis_dies() {
-    let (dir, database) = (TestDir::new(), PostgresServer::start());
+    let dir = TestDir::new();
+    let database = PostgresServer::start();
     let redis = Server::start(&dir, &[]);
-    let (url, fallback) = (
-        redis.url(),
-        format!("{}?access_lease_ms={}", database.url(), ACCESS_LEASE_TTL.as_millis()),
-    );
+    let url = redis.url();
+    let fallback = format!("{}?access_lease_ms={}", database.url(), ACCESS_LEASE_TTL.as_millis());
     let leasehold = |args: &[&str]| -> Command {
         let mut command = dir.leasehold(args);
         command.env("LEASEHOLD_URL", &url).env("LEASEHOLD_FALLBACK", &fallback);

@@ -73,7 +73,8 @@ impl Scenario {
 
 /// Runs all rounds, several at a time, cycling through the TTLs.
 fn run_rounds(test: impl Fn(&str) + Sync) {
-    let (next, rounds) = (AtomicUsize::new(0), usize::try_from(rounds::run_count()).unwrap());
+    let next = AtomicUsize::new(0);
+    let rounds = usize::try_from(rounds::run_count()).unwrap();
     let ttls = || ["1s", "2s", "3s"].iter().cycle().take(rounds);
     let work = || {
         while let Some(ttl) = ttls().nth(next.fetch_add(1, Ordering::Relaxed)) {
@@ -156,7 +157,8 @@ fn frozen_store_leaves_no_tree() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn command_survives_outage_of_half_ttl_minus_grace() {
-    let (ttl, grace) = (Duration::from_secs(12), Duration::from_millis(500));
+    let ttl = Duration::from_secs(12);
+    let grace = Duration::from_millis(500);
     let outage = ttl.mul_f64(0.55) - grace - Duration::from_secs(1);
     let check_survival = |delay: Duration| {
         let dir = TestDir::new();

@@ -204,7 +204,8 @@ fn files_that_root_creates_in_home_belong_to_its_owner() {
 fn owners_under(directory: &Path) -> Vec<(String, u32)> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap());
     let owners = entries.flat_map(|entry| {
-        let (path, metadata) = (entry.path(), entry.metadata().unwrap());
+        let path = entry.path();
+        let metadata = entry.metadata().unwrap();
         let nested = if metadata.is_dir() { owners_under(&path) } else { Vec::new() };
         nested.into_iter().chain([(path.display().to_string(), metadata.uid())])
     });

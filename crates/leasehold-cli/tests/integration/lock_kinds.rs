@@ -217,7 +217,8 @@ fn thousand_locks_need_no_more_connections_and_under_2_gb() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     let connections_for = |count: usize| {
-        let (names, before) = (lock_names(count), connection_count(&server));
+        let names = lock_names(count);
+        let before = connection_count(&server);
         let mut run = std::process::Command::new("sh");
         run.args([
             "-c",
@@ -233,7 +234,8 @@ fn thousand_locks_need_no_more_connections_and_under_2_gb() {
         connection_count(&server) - before
     };
 
-    let (two, thousand) = (connections_for(2), connections_for(1000));
+    let two = connections_for(2);
+    let thousand = connections_for(1000);
 
     // On a stalled machine, a client may replace a connection that seems dead.
     assert!(thousand <= two + 2, "{thousand} connections instead of {two}");
@@ -249,7 +251,8 @@ fn keeper_of_killed_run_releases_all_locks_with_one_client() {
     let names = lock_names(50);
     let args: Vec<&str> = names.iter().map(String::as_str).chain(["--ttl", "10m"]).collect();
     let mut run = env.hold("many", &args);
-    let (before, mut polling) = (connection_count(&server), 0);
+    let before = connection_count(&server);
+    let mut polling = 0;
 
     run.signal("KILL");
     run.wait();
@@ -411,7 +414,8 @@ fn run_with_many_locks_exits_despite_frozen_store() {
     for is_killed in [false, true] {
         let dir = TestDir::new();
         let server = leasehold_testkit::redis::RedisServer::start();
-        let (url, job) = (server.url(), "touch up; until test -e end; do sleep 0.05; done");
+        let url = server.url();
+        let job = "touch up; until test -e end; do sleep 0.05; done";
         let mut run = dir.leasehold(&["run", "--url", &url]);
         run.args((0..200).map(|number| format!("lock{number}"))).args(["--", "sh", "-c", job]);
         let mut run = Process(run.stderr(Stdio::piped()).spawn().unwrap());

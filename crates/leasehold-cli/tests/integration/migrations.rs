@@ -41,7 +41,8 @@ fn start_instances(dir: &TestDir, url: &str, script: &str) -> String {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn flyway_on_mysql_needs_separate_lock_database() {
-    let (dir, server) = (TestDir::new(), MysqlServer::start());
+    let dir = TestDir::new();
+    let server = MysqlServer::start();
     server.query("CREATE DATABASE leasehold; CREATE DATABASE app; CREATE DATABASE shared");
     fs::create_dir(dir.path("sql")).unwrap();
     fs::write(dir.path("sql/V1__orders.sql"), "CREATE TABLE orders (id int);").unwrap();
@@ -69,7 +70,8 @@ def upgrade():
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn alembic_migrates_postgres_database_with_locks() {
-    let (dir, server) = (TestDir::new(), PostgresServer::start());
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
     let url = server.url().replace("postgres://", "postgresql+pg8000://");
     let install = format!(
         "python3 -m venv env; env/bin/pip -q install alembic==1.14.0 pg8000==1.31.2; env/bin/alembic init steps

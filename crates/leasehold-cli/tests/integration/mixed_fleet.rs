@@ -109,7 +109,8 @@ fn versions_take_turns_on_kubernetes(old: &str) {
 
 /// When the old version releases the lock, it grants the waiters by its own rules.
 fn semaphore_keeps_limit_after_old_reader_or_mutex(old: &str) {
-    let (sqlite, server) = (TestDir::new(), PostgresServer::start());
+    let sqlite = TestDir::new();
+    let server = PostgresServer::start();
     for url in [sqlite.url(), server.url()] {
         for first_options in [&["--shared"][..], &[]] {
             let dir = TestDir::new();

@@ -98,13 +98,15 @@ fn monitoring_only_reads_redlock() {
 
 #[test]
 fn monitoring_only_reads_postgres_even_as_fallback() {
-    let (dir, server) = (TestDir::new(), PostgresServer::start());
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
     server.query(
         "CREATE ROLE reader LOGIN; ALTER ROLE reader SET default_transaction_read_only = on",
     );
     let reader = server.url().replace("postgres@", "reader@");
     let schemas = || server.query("SELECT nspname FROM pg_namespace ORDER BY 1");
-    let (redis, before) = (Server::start(&dir, &[]), schemas());
+    let redis = Server::start(&dir, &[]);
+    let before = schemas();
     let list = dir.output(&["list", "--url", &redis.url(), "--fallback", &server.url()]);
     assert_eq!((code(&list), schemas(), redis.keys()), (0, before, Vec::new()), "{list:?}");
 

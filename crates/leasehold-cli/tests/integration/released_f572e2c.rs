@@ -203,8 +203,8 @@ fn store_options_and_variables_are_accepted() {
         command.envs(variables.iter().copied()).output().unwrap()
     };
     let url = place.url();
-    let (here, nowhere) =
-        (("LEASEHOLD_URL", url.as_str()), ("LEASEHOLD_URL", "redis://127.0.0.1:1"));
+    let here = ("LEASEHOLD_URL", url.as_str());
+    let nowhere = ("LEASEHOLD_URL", "redis://127.0.0.1:1");
 
     assert_eq!(code(&run(&["--wait", "0s"], &[])), 0, "without a URL it is a store of this user");
     assert!(place.path("state/leasehold/locks.db").exists());

@@ -65,7 +65,8 @@ impl Scenario {
         let dir = TestDir::new();
         let server = Server::start(&dir, options);
         server.query("ACL SETUSER holder on >secret ~* &* +@all");
-        let (url, port) = (server.url(), server.port());
+        let url = server.url();
+        let port = server.port();
         Scenario::with_store(dir, Store { server, url, port }, userinfo, round)
     }
 }
@@ -73,8 +74,9 @@ impl Scenario {
 impl<S> Scenario<S> {
     fn with_store(dir: TestDir, store: Store<S>, userinfo: &str, round: u64) -> Scenario<S> {
         let Store { server, url, port } = store;
-        let (proxy, name, ttl) =
-            (Proxy::for_port(port), format!("a{round}"), leasehold_testkit::rounds::ttl(round));
+        let proxy = Proxy::for_port(port);
+        let name = format!("a{round}");
+        let ttl = leasehold_testkit::rounds::ttl(round);
         let proxy_url = url
             .replace(&format!(":{port}"), &format!(":{}", proxy.port()))
             .replace("//", &format!("//{userinfo}"));

@@ -46,7 +46,8 @@ fn environment_describes_lock_without_url() {
     let mut lines = text.splitn(5, '\n');
     let mut line = || lines.next().unwrap().to_string();
     assert_eq!(line(), "order:1:pay");
-    let (token, claim) = (line().parse::<u64>().unwrap(), line());
+    let token = line().parse::<u64>().unwrap();
+    let claim = line();
     let held: serde_json::Value = serde_json::from_str(&line()).unwrap();
     assert_eq!(
         (&held[0]["name"], &held[0]["claim"], &held[0]["token"]),

@@ -61,8 +61,9 @@ impl Terminal {
             parser: Parser::new(non_zero(rows), non_zero(columns), 0),
         }));
         let is_closed = Arc::new(AtomicBool::new(false));
-        let (reader_pty, sink, closed) =
-            (Arc::clone(&pty), Arc::clone(&captured), Arc::clone(&is_closed));
+        let reader_pty = Arc::clone(&pty);
+        let sink = Arc::clone(&captured);
+        let closed = Arc::clone(&is_closed);
         let reader = std::thread::spawn(move || read_output(&reader_pty, &sink, &closed));
         Terminal { pty, tty, captured, process, is_closed, reader }
     }

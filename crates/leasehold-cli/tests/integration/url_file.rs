@@ -8,7 +8,8 @@ const WAIT_FOR_STOP: &str = "touch up; until test -e enough; do sleep 0.05; done
 
 #[test]
 fn rotated_password_is_reloaded_but_other_changes_are_not() {
-    let (dir, server) = (TestDir::new(), RedisServer::start());
+    let dir = TestDir::new();
+    let server = RedisServer::start();
     let write_url = |url: &str| {
         std::fs::write(dir.path("new"), url.replace("PORT", &server.port().to_string())).unwrap();
         std::fs::rename(dir.path("new"), dir.path("url")).unwrap();
@@ -63,7 +64,8 @@ fn run_and_agent_read_pipe_only_once() {
 
 #[test]
 fn endless_or_huge_input_is_rejected() {
-    let (dir, label) = (TestDir::new(), "x".repeat(100_000));
+    let dir = TestDir::new();
+    let label = "x".repeat(100_000);
     for (option, value, expected) in [
         ("--url-file", "/dev/zero", "larger than 1 MiB"),
         ("--url", "rediss://127.0.0.1:1?ca=/dev/zero", "larger than 32 MiB"),

@@ -130,7 +130,9 @@ const NEVER_CLOSED: Instant = Instant::from_nanos(0);
 impl Default for AccessRecord {
     /// An unused record. Epoch 0 is reserved for clients without a fallback.
     fn default() -> AccessRecord {
-        let (first_store, history, clients) = (String::new(), String::new(), Vec::new());
+        let first_store = String::new();
+        let history = String::new();
+        let clients = Vec::new();
         AccessRecord {
             epoch: 1,
             store: WhichStore::First,
@@ -212,7 +214,8 @@ impl AccessRecord {
         if self.epoch >= max_epoch {
             return same_first && accepts_either;
         }
-        (self.epoch, self.store) = (self.epoch + 1, store);
+        self.epoch = self.epoch + 1;
+        self.store = store;
         self.first_store = String::from(&*request.first);
         true
     }

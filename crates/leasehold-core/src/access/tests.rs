@@ -152,8 +152,8 @@ impl SearchState {
                 let Some(late_requests_left) = self.late_requests_left.checked_sub(1) else {
                     continue;
                 };
-                (state.late_requests_left, state.processes[id].abandoned) =
-                    (late_requests_left, Some(request));
+                state.late_requests_left = late_requests_left;
+                state.processes[id].abandoned = Some(request);
             }
             states.push(state.with(id, |process| {
                 process.reply = None;
@@ -169,7 +169,10 @@ impl SearchState {
             }));
         }
         if process.request.is_some() || process.reply.is_some() {
-            states.push(self.with(id, |process| (process.request, process.reply) = (None, None)));
+            states.push(self.with(id, |process| {
+                process.request = None;
+                process.reply = None;
+            }));
         }
         if let Some(request) = &process.request {
             let mut next = self.with(id, |process| process.request = None);

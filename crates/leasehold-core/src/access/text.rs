@@ -59,7 +59,8 @@ impl AccessRecord {
                 TextError::Malformed
             });
         }
-        let (epoch, store) = (parse_next(&mut fields)?, parse_store(fields.next())?);
+        let epoch = parse_next(&mut fields)?;
+        let store = parse_store(fields.next())?;
         let mut record = AccessRecord {
             epoch,
             store,
@@ -76,7 +77,8 @@ impl AccessRecord {
                         .map_or(NEVER_CLOSED, |delay| base + delay);
                 }
                 Some(b'c') => {
-                    let (client, number) = (parse_next(&mut fields)?, parse_next(&mut fields)?);
+                    let client = parse_next(&mut fields)?;
+                    let number = parse_next(&mut fields)?;
                     record.clients.push(LeaseEntry {
                         client,
                         number,
@@ -118,7 +120,9 @@ impl AccessRequest {
 }
 
 fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest, TextError> {
-    let (client, number, span) = (parse_next(fields)?, parse_next(fields)?, parse_micros(fields)?);
+    let client = parse_next(fields)?;
+    let number = parse_next(fields)?;
+    let span = parse_micros(fields)?;
     let field = fields.next().ok_or(TextError::Malformed)?;
     let operation = match field.strip_prefix('r') {
         Some(epoch) => {

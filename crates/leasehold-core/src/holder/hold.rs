@@ -195,7 +195,8 @@ impl<E: RequestError> Holder<E> {
 
     fn record_renewal(&mut self, call: Call, renewed: Renewed) {
         let Phase::Held(hold) = &mut self.phase else { return };
-        (hold.queue_polled_at, hold.others_wait) = (Some(call.sent_at), renewed.others_wait);
+        hold.queue_polled_at = Some(call.sent_at);
+        hold.others_wait = renewed.others_wait;
         if renewed.others_wait {
             hold.block_size = MIN_BLOCK_SIZE;
         }
@@ -233,8 +234,10 @@ impl<E: RequestError> Holder<E> {
     /// enough of the lease is left, otherwise after a renewal.
     pub(super) fn hand_off(&mut self, now: Instant) {
         let Phase::Held(hold) = &mut self.phase else { return };
-        (hold.granted_at, hold.cooldown_end) = (now, None);
-        (hold.in_doubt, hold.is_uncontended) = (false, false);
+        hold.granted_at = now;
+        hold.cooldown_end = None;
+        hold.in_doubt = false;
+        hold.is_uncontended = false;
         hold.needs_token = hold.take_token().is_none();
         if hold.needs_token && !hold.others_wait {
             hold.block_size = (hold.block_size * 2).min(MAX_BLOCK_SIZE);

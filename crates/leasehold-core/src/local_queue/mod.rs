@@ -259,7 +259,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Handles the events of the claim at `index`, and removes the claim once it has finished.
     fn drain_events(&mut self, now: Instant, index: usize) {
         let claim = self.claims[index].claim();
-        let (mut granted, mut failed, mut expired) = (None, None, false);
+        let mut granted = None;
+        let mut failed = None;
+        let mut expired = false;
         while let Some(event) = self.claims[index].poll_event() {
             match event {
                 holder::Event::Granted(token) => granted = Some(token),
@@ -315,7 +317,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         match self.stage {
             Stage::Waiting(claim, _) => self.handle(now, claim, Input::Cancel),
             Stage::NeedsClaim => {
-                (self.stage, self.late_grants, self.was_held) = (Stage::Idle, 0, false)
+                self.stage = Stage::Idle;
+                self.late_grants = 0;
+                self.was_held = false;
             }
             Stage::Idle | Stage::Held(..) => {}
         }

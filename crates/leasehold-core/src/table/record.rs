@@ -492,7 +492,8 @@ impl HoldEntry {
             return false;
         }
         self.standing = HoldState::Cooldown;
-        (self.lease_end, self.lock_delay) = (now + keep, Duration::ZERO);
+        self.lease_end = now + keep;
+        self.lock_delay = Duration::ZERO;
         self.changes = self.changes.wrapping_add(1);
         true
     }
@@ -522,8 +523,10 @@ impl QueueEntry {
         // Keep the newer number if an older request arrives late, since its sender may have
         // forgotten the older one. The expiry counts from an arrival, so it is at least
         // `place_life` after either send time.
-        (self.no, self.end) = (self.no.max(new.no), self.end.max(new.end));
-        (self.margin, self.lock_delay) = (new.margin, new.lock_delay);
+        self.no = self.no.max(new.no);
+        self.end = self.end.max(new.end);
+        self.margin = new.margin;
+        self.lock_delay = new.lock_delay;
         // A temporarily smaller capacity may have turned a partial request into an exclusive one.
         self.permits = new.permits;
         // The appended line of a mutex does not repeat its note.

@@ -408,7 +408,8 @@ fn resize_admits_waiters_and_ends_no_hold() {
 #[test]
 fn partial_claims_recover_after_shrink_and_grow() {
     let mut table = Table::new(0);
-    let (holder, waiter) = (permits(1, 2, 4), permits(2, 3, 4));
+    let holder = permits(1, 2, 4);
+    let waiter = permits(2, 3, 4);
     claim(&mut table, 0, &holder);
     claim(&mut table, 0, &waiter);
     table.resize(at(1), &name(), 2);

@@ -72,11 +72,9 @@ impl Record {
                 Some(index) => write!(text, "+{index}"),
                 None => write!(text, "{token}"),
             };
-            let (since, end, delay) = (
-                offset(hold.since, base),
-                offset(hold.lease_end, base),
-                hold.lock_delay.as_micros(),
-            );
+            let since = offset(hold.since, base);
+            let end = offset(hold.lease_end, base);
+            let delay = hold.lock_delay.as_micros();
             let _ = writeln!(
                 text,
                 " {since} {end} {delay} {} {}",
@@ -87,8 +85,10 @@ impl Record {
         let hides_note = self.hides_note();
         for entry in &self.places {
             let QueueEntry { claim, permits, no, margin, lock_delay, .. } = entry;
-            let (since, end) = (offset(entry.since, base), offset(entry.end, base));
-            let (margin, delay) = (margin.as_micros(), lock_delay.as_micros());
+            let since = offset(entry.since, base);
+            let end = offset(entry.end, base);
+            let margin = margin.as_micros();
+            let delay = lock_delay.as_micros();
             let _ = write!(text, "w {claim} {permits} {} {since} {end} {margin} {delay}", no.0);
             if let Some(asked) = entry.asked {
                 let mark = if hides_note(entry) { "?" } else { "" };
@@ -101,11 +101,9 @@ impl Record {
     /// Encodes a waiter's request as a line to append to a record's text, after `+OFFSET `.
     pub fn place_line(request: &ClaimRequest) -> String {
         let ClaimRequest { claim, want, terms, ask } = request;
-        let (life, margin, delay) = (
-            terms.place_life.as_micros(),
-            terms.place_margin.as_micros(),
-            terms.lock_delay.as_micros(),
-        );
+        let life = terms.place_life.as_micros();
+        let margin = terms.place_margin.as_micros();
+        let delay = terms.lock_delay.as_micros();
         alloc::format!(
             "{} {claim} {} {} {life} {margin} {delay}\n",
             want.capacity(),
@@ -169,9 +167,12 @@ impl Fields<'_> {
     }
 
     fn hold(&mut self, base: Instant, write: u64) -> Result<HoldEntry, TextError> {
-        let (claim, permits, token) = (self.next()?, self.next()?, self.token(write)?);
-        let (since, lease_end, lock_delay) =
-            (self.instant(base)?, self.instant(base)?, self.duration()?);
+        let claim = self.next()?;
+        let permits = self.next()?;
+        let token = self.token(write)?;
+        let since = self.instant(base)?;
+        let lease_end = self.instant(base)?;
+        let lock_delay = self.duration()?;
         let state = parse_state(self.next()?)?;
         Ok(HoldEntry {
             claim,
@@ -186,9 +187,13 @@ impl Fields<'_> {
     }
 
     fn queue_entry(&mut self, base: Instant) -> Result<QueueEntry, TextError> {
-        let (claim, permits, no) = (self.next()?, self.next()?, ReqNo(self.next()?));
-        let (since, end) = (self.instant(base)?, self.instant(base)?);
-        let (margin, lock_delay) = (self.duration()?, self.duration()?);
+        let claim = self.next()?;
+        let permits = self.next()?;
+        let no = ReqNo(self.next()?);
+        let since = self.instant(base)?;
+        let end = self.instant(base)?;
+        let margin = self.duration()?;
+        let lock_delay = self.duration()?;
         let asked = self.note();
         Ok(QueueEntry { claim, permits, asked, no, since, end, margin, lock_delay })
     }
@@ -204,9 +209,11 @@ impl Fields<'_> {
     /// Adds or refreshes the queue entry of an appended line, unless its claim holds or expects
     /// another capacity: see [`Record::knows_waiter`].
     fn append(&mut self, base: Instant, record: &mut Record) -> Result<(), TextError> {
-        let (since, capacity): (_, u32) = (self.instant(base)?, self.next()?);
-        let (claim, permits, no): (ClaimId, _, _) =
-            (self.next()?, self.next()?, ReqNo(self.next()?));
+        let since = self.instant(base)?;
+        let capacity: u32 = self.next()?;
+        let claim: ClaimId = self.next()?;
+        let permits = self.next()?;
+        let no = ReqNo(self.next()?);
         let new = QueueEntry {
             claim,
             permits,

@@ -136,7 +136,8 @@ fn renewal_survives_change_counter_overflow() {
 
 #[test]
 fn pending_token_resolves_from_write_number() {
-    let (now, mut record) = (Instant::from_nanos(9_000_000), Record::default());
+    let now = Instant::from_nanos(9_000_000);
+    let mut record = Record::default();
     let mut tokens = Tokens::of_next_write();
     for claim in 1..=2 {
         record.claim(now, &claim_request(claim, 2, true, 900), &mut tokens);
@@ -153,7 +154,8 @@ fn pending_token_resolves_from_write_number() {
 #[test]
 fn one_write_grants_only_as_many_as_it_has_tokens() {
     let now = Instant::from_nanos(9_000_000);
-    let (mut record, mut tokens) = (Record::default(), Tokens::default());
+    let mut record = Record::default();
+    let mut tokens = Tokens::default();
     let want = |permits| PermitRequest::new(permits, 20).unwrap();
     let request =
         |claim, permits| ClaimRequest { want: want(permits), ..claim_request(claim, 1, true, 900) };
@@ -197,7 +199,8 @@ fn appended_waiter_joins_end_of_queue() {
 
 #[test]
 fn appended_request_extends_queue_entry() {
-    let (start, ms) = (Instant::from_nanos(9_000_000), Duration::from_millis);
+    let start = Instant::from_nanos(9_000_000);
+    let ms = Duration::from_millis;
     let mut record = Record::default();
     (1..=3).for_each(|claim| {
         drop(record.claim(start, &claim_request(claim, 4, true, 900), &mut Tokens::default()))
@@ -216,7 +219,8 @@ fn appended_request_extends_queue_entry() {
 
 #[test]
 fn waiter_behind_mutex_notes_its_original_request() {
-    let (now, mut record) = (Instant::from_nanos(9_000_000), Record::default());
+    let now = Instant::from_nanos(9_000_000);
+    let mut record = Record::default();
     let mutex =
         |claim| ClaimRequest { want: PermitRequest::MUTEX, ..claim_request(claim, 1, true, 900) };
     record.claim(now, &mutex(1), &mut Tokens::default());

@@ -44,7 +44,8 @@ impl TermsMs {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let (client, lock) = (0..CLIENTS, 0..CAPACITIES.len());
+    let client = 0..CLIENTS;
+    let lock = 0..CAPACITIES.len();
     let terms_ms = (1u64..600, prop_oneof![3 => Just(0u64), 1 => 1u64..300], 1u64..450)
         .prop_map(|(ttl, delay, entry_ttl)| TermsMs { ttl, delay, entry_ttl });
     let mode = prop_oneof![
@@ -145,7 +146,8 @@ impl Checker {
         let outcome = self.table.claim(self.now, &name(user.resource), &request).unwrap();
         self.check(user.resource, &before, &outcome, Some(claim));
         let after = self.view(user.resource);
-        let (hold, waiter) = (find_hold(&after, claim), find_waiter(&after, claim));
+        let hold = find_hold(&after, claim);
+        let waiter = find_waiter(&after, claim);
         let revoked = before
             .holders
             .iter()

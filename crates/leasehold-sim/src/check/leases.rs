@@ -9,7 +9,8 @@ use std::time::Duration;
 impl Checker<'_> {
     pub(super) fn check_min_hold(&self, hold: &HoldRecord) -> Breach {
         self.check_cooldown(hold, "min_hold", |old| {
-            let (attempt, job) = (self.attempt(old), self.attempt(old).job);
+            let attempt = self.attempt(old);
+            let job = self.attempt(old).job;
             let released = attempt.released.filter(|at| *at <= self.held_until(old))?;
             let applies = attempt.loss.is_none() && !matches!(job.end, JobEnd::Detach(_));
             let period = attempt.started?..released + self.slack();
@@ -26,7 +27,8 @@ impl Checker<'_> {
 
     /// A release is retried while its client runs, until the lease would expire.
     fn release_arrives(&self, hold: &HoldRecord, released: Duration) -> bool {
-        let (attempt, host) = (self.attempt(hold), self.attempt(hold).job.host);
+        let attempt = self.attempt(hold);
+        let host = self.attempt(hold).job.host;
         let is_retried = self.history.crashes[host].is_none();
         let is_in_time = |outage: Period| {
             outage.end.max(released) + SECOND * 4 + self.reconnect_time() < hold.deadline
@@ -55,7 +57,8 @@ impl Checker<'_> {
         option: &str,
         cooldown: impl Fn(&HoldRecord) -> Option<Period>,
     ) -> Breach {
-        let (at, kind) = (hold.granted, self.attempt(hold).job.kind);
+        let at = hold.granted;
+        let kind = self.attempt(hold).job.kind;
         let earlier = self.history.holds.iter().take_while(|old| !std::ptr::eq(*old, hold));
         let (in_cooldown, others): (Vec<_>, Vec<_>) = earlier
             .filter(|old| old.lock == hold.lock && !self.may_be_erased(old, at))
@@ -75,14 +78,16 @@ impl Checker<'_> {
     pub(super) fn check_max_hold(&self, hold: &HoldRecord) -> Breach {
         let options = self.attempt(hold).job.options;
         let renewal_limit = if options.renews { options.max_hold? } else { Duration::ZERO };
-        let (lease, limit) = (hold.deadline - hold.granted, renewal_limit + options.ttl);
+        let lease = hold.deadline - hold.granted;
+        let limit = renewal_limit + options.ttl;
         (hold.detached.is_none() && lease > limit.mul_f64(1.005))
             .then(|| (hold.granted + limit, format!("has a {lease:.1?} lease, limit {limit:.1?}")))
     }
 
     /// The last renewal before `max_hold` is at most a third of the TTL earlier.
     pub(super) fn check_early_expiry(&self, hold: &HoldRecord) -> Breach {
-        let (attempt, job) = (self.attempt(hold), self.attempt(hold).job);
+        let attempt = self.attempt(hold);
+        let job = self.attempt(hold).job;
         let (at, _) = attempt.loss.filter(|(_, reason)| *reason == LossReason::Ended)?;
         let ttl = job.options.ttl;
         let limit =
@@ -96,7 +101,8 @@ impl Checker<'_> {
 
     /// Only a store with a clock knows the age of a lease immediately.
     pub(super) fn check_expiry_is_final(&self, hold: &HoldRecord) -> Breach {
-        let (attempt, job) = (self.attempt(hold), self.attempt(hold).job);
+        let attempt = self.attempt(hold);
+        let job = self.attempt(hold).job;
         let (renewal, true) = attempt.detached_renewal.clone()? else { return None };
         let expiry = hold.detached? + job.options.ttl + self.slack();
         let is_age_known = self.scene.store.has_clock()
@@ -121,7 +127,8 @@ impl Checker<'_> {
                 op.intervention.action == OperatorAction::Revoke && op.has_succeeded;
             is_revocation && op.intervention.lock == hold.lock && hold.granted < op.period.start
         })?;
-        let (operator, period) = (revocation.intervention.host, revocation.period.clone());
+        let operator = revocation.intervention.host;
+        let period = revocation.period.clone();
         let at = self.missed_loss_time(hold, period.end)?;
         let is_delivered = self.delivery_faults(operator, period).next().is_none();
         (is_delivered && !self.may_be_erased(hold, at))
@@ -152,7 +159,8 @@ impl Checker<'_> {
 
     /// The latest time at which a healthy store replies to the next renewal, if one is sent.
     pub(super) fn next_renewal(&self, hold: &HoldRecord, after: Duration) -> Option<Duration> {
-        let (attempt, options) = (self.attempt(hold), self.attempt(hold).job.options);
+        let attempt = self.attempt(hold);
+        let options = self.attempt(hold).job.options;
         let at = after + options.ttl.mul_f64(0.34) + self.slack();
         let stops =
             self.crash_time(attempt).into_iter().chain(hold.detached).any(|stop| stop <= at);

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 impl Checker<'_> {
     pub(super) fn check_lowered_limit(&self, hold: &HoldRecord) -> Breach {
-        let (attempt, at) = (self.attempt(hold), hold.granted);
+        let attempt = self.attempt(hold);
+        let at = hold.granted;
         let (resize, limit) = self.only_resize(hold.lock, at)?;
         let holds = self.history.holds.iter().filter(|it| it.lock == hold.lock);
         let held = holds.filter(|it| {

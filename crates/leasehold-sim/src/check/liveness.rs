@@ -20,7 +20,8 @@ impl Checker<'_> {
 
     /// Checks the bound from "Choosing a TTL" in `docs/operations/operating.md`.
     pub(super) fn check_survives_outage(&self, attempt: &Attempt) -> Breach {
-        let ((at, reason), ttl) = (self.unexplained_loss(attempt)?, attempt.job.options.ttl);
+        let (at, reason) = self.unexplained_loss(attempt)?;
+        let ttl = attempt.job.options.ttl;
         let outage = self.outage_period(attempt.job.host, &(at.saturating_sub(ttl)..at))?;
         let length = outage.end - outage.start;
         // After `max_hold`, a failed renewal is not retried.
@@ -144,7 +145,8 @@ impl Checker<'_> {
 
     /// Checks the bound from "Many waiters" in `docs/reference/guarantees.md`.
     pub(super) fn check_request_count(&self, attempt: &Attempt) -> Breach {
-        let (wait, host) = (self.wait_period(attempt)?, attempt.job.host);
+        let wait = self.wait_period(attempt)?;
+        let host = attempt.job.host;
         let is_active = |other: &&Attempt| {
             let end = other.finished.map_or(MAX_TIME, |at| at + self.slack());
             overlap(&(other.job.start..end), &wait)
@@ -165,7 +167,8 @@ impl Checker<'_> {
             + polls
             + 10.0 * (hand_offs + 3) as f64;
         let limit = per_server * if self.scene.store == StoreKind::Redlock { 3.0 } else { 1.0 };
-        let (sent, is_checked) = (attempt.requests, is_alone_on_host && !is_disturbed);
+        let sent = attempt.requests;
+        let is_checked = is_alone_on_host && !is_disturbed;
         (is_checked && sent as f64 > limit).then(|| {
             (wait.end, format!("sent {sent} requests in {seconds:.0} s, limit {limit:.0}"))
         })

@@ -11,7 +11,8 @@ const MAX_OVERTAKING_DURATION: Duration = Duration::from_millis(50);
 
 impl Checker<'_> {
     pub(super) fn check_arrival_order(&self, hold: &HoldRecord) -> Breach {
-        let (winner, at) = (self.attempt(hold), hold.granted);
+        let winner = self.attempt(hold);
+        let at = hold.granted;
         let started = winner.started.filter(|_| winner.job.kind != LockKind::Set)?;
         let earlier = self.skipped_waiters(hold).find(|(waiter, wait)| {
             if self.share_a_claim(waiter, winner) {
@@ -30,12 +31,14 @@ impl Checker<'_> {
                 && self.is_queued(waiter, at)
         });
         let (waiter, wait) = earlier?;
-        let (host, since) = (waiter.job.host, wait.start);
+        let host = waiter.job.host;
+        let since = wait.start;
         Some((at, format!("overtook client {host}, which has waited since {since:.3?}")))
     }
 
     pub(super) fn check_overtaking(&self, hold: &HoldRecord) -> Breach {
-        let (winner, at) = (self.attempt(hold), hold.granted);
+        let winner = self.attempt(hold);
+        let at = hold.granted;
         let first = self.history.holds.iter().find(|it| it.claim == hold.claim)?;
         let (waiter, _) = self.skipped_waiters(hold).find(|(waiter, wait)| {
             let since = first.granted.max(wait.start + self.queueing_time());
@@ -50,7 +53,8 @@ impl Checker<'_> {
 
     /// The waiters that a grant skipped, except those that a fault or an operator has disturbed.
     fn skipped_waiters(&self, hold: &HoldRecord) -> impl Iterator<Item = (&Attempt, Period)> {
-        let (winner, at) = (self.attempt(hold), hold.granted);
+        let winner = self.attempt(hold);
+        let at = hold.granted;
         self.contenders(winner).filter_map(move |waiter| {
             let wait = self.wait_period(waiter).filter(|_| waiter.job.kind != LockKind::Set)?;
             // Holders that share a lock learn of their grants in any order.

@@ -40,15 +40,18 @@ pub(crate) fn finish() -> Vec<Guard> {
 }
 
 pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
-    let (host, kind) = (scene.jobs[job].host, scene.jobs[job].kind);
+    let host = scene.jobs[job].host;
+    let kind = scene.jobs[job].kind;
     // A process that was paused may receive a guard that has expired.
     if guard.remaining().is_zero() {
         return;
     }
     let lock = lock_index(guard.resource().as_str());
-    let (claim, deadline) = (guard.claim(), executor::to_true_time(host, guard.deadline()));
+    let claim = guard.claim();
+    let deadline = executor::to_true_time(host, guard.deadline());
     let requested = history::with(|history| history.earliest_request(scene, job, lock, claim));
-    let (token, granted) = (guard.token(), now());
+    let token = guard.token();
+    let granted = now();
     let record =
         HoldRecord { job, lock, claim, token, requested, granted, deadline, detached: None };
     history::with(|history| history.holds.push(record));
@@ -127,8 +130,10 @@ pub(crate) fn on_downgrade(job: usize) {
 pub(crate) fn on_detach(job: usize, deadline: Instant) {
     let hold = history::with(|history| {
         let record = history.holds.iter_mut().find(|hold| hold.job == job)?;
-        let (host, kind) = (history.attempts[job].job.host, history.attempts[job].job.kind);
-        (record.deadline, record.detached) = (executor::to_true_time(host, deadline), Some(now()));
+        let host = history.attempts[job].job.host;
+        let kind = history.attempts[job].job.kind;
+        record.deadline = executor::to_true_time(host, deadline);
+        record.detached = Some(now());
         Some(OpenHold { record: *record, host, kind, guard: None, is_superseded: false })
     });
     HOLDS.with_borrow_mut(|holds| holds.extend(hold));
@@ -189,7 +194,8 @@ fn check_token(scene: &Scene, grant: PastGrant) {
     };
     GRANTS.with_borrow_mut(|grants| {
         if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_violation) {
-            let (job, earlier) = (new.job, old.job);
+            let job = new.job;
+            let earlier = old.job;
             let details = format!("#{job} has {} after #{earlier} had {}", new.token, old.token);
             report(Guarantee::TokensRise, details);
         }

@@ -61,7 +61,8 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
 fn accept(route: Route, server: Option<ServerId>, can_be_stale: bool) -> DuplexStream {
     let (client_end, server_end) = tokio::io::duplex(1 << 20);
     let (reader, writer) = tokio::io::split(server_end);
-    let ((to_server, requests), (to_client, replies)) = (unbounded_channel(), unbounded_channel());
+    let (to_server, requests) = unbounded_channel();
+    let (to_client, replies) = unbounded_channel();
     let session = Session {
         server,
         can_be_stale,
@@ -137,7 +138,8 @@ async fn serve(session: u64, route: Route, mut requests: UnboundedReceiver<Segme
 /// Executes `WAIT replicas timeout`.
 async fn execute_wait(session: u64, args: &[String]) -> Resp {
     let number = |index: usize| args[index].parse::<u64>().expect("WAIT takes two numbers");
-    let (required, deadline) = (number(1), now() + Duration::from_millis(number(2)));
+    let required = number(1);
+    let deadline = now() + Duration::from_millis(number(2));
     with(Deployment::flush_replies);
     loop {
         let (replicas, arrival) = with(|it| it.replication_status(session)).unwrap_or_default();

@@ -110,7 +110,8 @@ impl Deployment {
     fn stop(&mut self, id: ServerId, state: ServerState) {
         self.disconnect(id, state == ServerState::Vanished);
         let server = self.server_mut(id);
-        (server.state, server.restarts) = (state, server.restarts + 1);
+        server.state = state;
+        server.restarts = server.restarts + 1;
         server.scripts.clear();
         server.start_quarantine();
     }
@@ -121,7 +122,8 @@ impl Deployment {
             self.disconnect(id, false);
         }
         let server = self.server_mut(id);
-        (server.state, server.accepts_writes) = (ServerState::Running, false);
+        server.state = ServerState::Running;
+        server.accepts_writes = false;
         server.keys = Keyspace::default();
     }
 
@@ -137,7 +139,8 @@ impl Deployment {
 
     /// Moves a random key of a slot. Returns false if none is left.
     fn move_key(&mut self, slot: usize, source: usize, target: usize) -> bool {
-        let (source, target) = (self.primary(source), self.primary(target));
+        let source = self.primary(source);
+        let target = self.primary(target);
         let keys = self.server(source).keys.0.keys().filter(|key| slot_of(key) == slot);
         let keys: Vec<&String> = keys.collect();
         if keys.is_empty() {

@@ -65,7 +65,8 @@ impl Keyspace {
     }
 
     pub(super) fn execute(&mut self, command: &[String], now: Duration) -> Resp {
-        let (name, keys) = (command[0].as_str(), keys(command));
+        let name = command[0].as_str();
+        let keys = keys(command);
         for key in keys {
             if self.get(key, now).is_none() {
                 self.0.remove(key);
@@ -245,7 +246,8 @@ fn exec_sorted_set(name: &str, args: &[&str], set: &mut BTreeMap<String, i64>) -
 fn range<'a, T>(items: &'a [T], from: &str, to: &str) -> Result<&'a [T], Resp> {
     let count = items.len() as i64;
     let index = |text| integer(text).map(|at| if at < 0 { at + count } else { at });
-    let (from, end) = (index(from)?.max(0), (index(to)? + 1).clamp(0, count));
+    let from = index(from)?.max(0);
+    let end = (index(to)? + 1).clamp(0, count);
     Ok(items.get(from as usize..end as usize).unwrap_or_default())
 }
 

@@ -58,7 +58,8 @@ impl Server {
 impl Shard {
     pub(super) fn new(replicas: usize) -> Shard {
         let server = |index| Server { accepts_writes: index == 0, ..Server::default() };
-        let (servers, in_transit) = ((0..=replicas).map(server).collect(), VecDeque::new());
+        let servers = (0..=replicas).map(server).collect();
+        let in_transit = VecDeque::new();
         Shard { servers, primary: 0, offset: 0, replica_keys: Keyspace::default(), in_transit }
     }
 
@@ -101,6 +102,7 @@ impl Shard {
         let is_replica = |it: &Server| it.state == ServerState::Running && !it.accepts_writes;
         self.primary = self.servers.iter().position(is_replica).expect("a replica is running");
         let server = &mut self.servers[self.primary];
-        (server.keys, server.accepts_writes) = (self.replica_keys.clone(), true);
+        server.keys = self.replica_keys.clone();
+        server.accepts_writes = true;
     }
 }

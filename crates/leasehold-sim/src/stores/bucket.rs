@@ -45,7 +45,8 @@ impl Bucket {
             return status(412);
         }
         let etag = format!("\"{}-{}\"", self.writes.total, crate::executor::now().as_nanos());
-        let (body, last_modified) = (request.body.clone(), current_second().to_rfc2822());
+        let body = request.body.clone();
+        let last_modified = current_second().to_rfc2822();
         let object = Object { body, etag: etag.clone(), last_modified };
         self.objects.insert(request.target.clone(), object);
         NetworkResponse { headers: vec![("etag", etag)], ..status(200) }

@@ -94,7 +94,8 @@ fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
 
 impl Etcd {
     fn remove_leases(&mut self, should_remove: impl Fn(i64, Duration) -> bool) {
-        let (lease_count, key_count) = (self.leases.len(), self.keys.len());
+        let lease_count = self.leases.len();
+        let key_count = self.keys.len();
         self.leases.retain(|id, expiry| !should_remove(*id, *expiry));
         if self.leases.len() < lease_count {
             self.keys.retain(|key, entry| {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 /// Every waiter is served, no holder loses its lock, and no hand-off takes over 10 s.
 fn check_crowd(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) -> CrowdFigures {
-    let (round_trip, work) = (Duration::from_millis(round_trip_ms), Duration::from_secs(work_s));
+    let round_trip = Duration::from_millis(round_trip_ms);
+    let work = Duration::from_secs(work_s);
 
     let history = run(&Scene::crowd(store, round_trip, waiters, work));
 

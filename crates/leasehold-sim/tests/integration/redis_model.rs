@@ -37,7 +37,8 @@ fn simulated_redis_replies_like_real_redis() {
     let config = ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() };
 
     let result = TestRunner::new(config).run(&prop::collection::vec(command, 1..200), |commands| {
-        let (mut model, mut connection) = (RedisModel::default(), server.connection());
+        let mut model = RedisModel::default();
+        let mut connection = server.connection();
         server.query::<()>(&["FLUSHALL"]);
         for args in commands {
             let packed = redis::cmd(&args[0]).arg(&args[1..]).get_packed_command();
@@ -83,7 +84,8 @@ fn key_type(template: &str) -> &'static str {
 fn lock_script() -> impl Strategy<Value = Vec<String>> {
     (0..8, 1..4_u64, 0..2_u32).prop_map(|(operation, number, days)| {
         let keys = Space::new("").unwrap().keys(&ResourceName::new("lock").unwrap());
-        let (id, day) = (ClaimId::new(number, number), Duration::from_millis(DAY_MS as u64));
+        let id = ClaimId::new(number, number);
+        let day = Duration::from_millis(DAY_MS as u64);
         let terms =
             LeaseTerms { ttl: day, lock_delay: day * days, place_life: day * 2, place_margin: day };
         let options = ClaimOptions { no: ReqNo(1), first: false, wait: operation > 0, spare: days };

@@ -19,7 +19,8 @@ impl Interpreter {
         lua.arg("-e").arg(format!("\n{}", include_str!("interpreter.lua")));
         let spawned = lua.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut process = spawned.unwrap_or_else(|error| panic!("cannot run lua5.4: {error}"));
-        let (input, output) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+        let input = process.stdin.take().unwrap();
+        let output = process.stdout.take().unwrap();
         Interpreter { process, input, output: BufReader::new(output) }
     }
 

@@ -145,7 +145,8 @@ impl State {
             if let (b"EVALSHA", Some(source)) =
                 (&*args[0], args.get(1).and_then(|it| self.sources.get(it)))
             {
-                (args[0], args[1]) = (b"EVAL".to_vec(), source.clone());
+                args[0] = b"EVAL".to_vec();
+                args[1] = source.clone();
             }
             routes.push(match routes.last() {
                 Some(Route::Deferred) => Route::Deferred,
@@ -186,8 +187,10 @@ fn route<'a>(
     backends: &'a [Backend],
 ) -> io::Result<Route<'a>> {
     let name = String::from_utf8_lossy(&args[0]).to_ascii_uppercase();
-    let (is_keyless, keys) = (KEYLESS_COMMANDS.contains(&&*name), keys_of(&name, args));
-    let (mut backend, mut forwarded) = (&backends[0], args.clone());
+    let is_keyless = KEYLESS_COMMANDS.contains(&&*name);
+    let keys = keys_of(&name, args);
+    let mut backend = &backends[0];
+    let mut forwarded = args.clone();
     match restriction {
         Restriction::ClosesOnKeyless if is_keyless => return Err(io::ErrorKind::Unsupported.into()),
         Restriction::FirstKeyRouting { .. } if is_keyless => {

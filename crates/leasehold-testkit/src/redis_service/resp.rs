@@ -18,7 +18,8 @@ impl Backend {
     pub fn connect(port: u16, client: &TcpStream) -> io::Result<Backend> {
         let server = TcpStream::connect(("127.0.0.1", port))?;
         server.set_nodelay(true)?;
-        let (mut reader, mut client) = (BufReader::new(server.try_clone()?), client.try_clone()?);
+        let mut reader = BufReader::new(server.try_clone()?);
+        let mut client = client.try_clone()?;
         let (sender, replies) = channel();
         thread::spawn(move || {
             while let Ok(value) = read_value(&mut reader) {

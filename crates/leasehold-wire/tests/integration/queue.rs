@@ -211,7 +211,8 @@ fn waiter_is_listed_until_its_entry_expires() {
 
 #[test]
 fn entry_expiry_and_request_number_never_decrease() {
-    let (short, long) = (20 * SECOND_US, 600 * SECOND_US);
+    let short = 20 * SECOND_US;
+    let long = 600 * SECOND_US;
     for (number, remaining) in [(9, long), (9, short), (1, long), (1, short)] {
         let mut lock = Lock::held();
         let expiry = lock.insert_entry(1, (remaining, 5));

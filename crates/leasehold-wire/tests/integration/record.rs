@@ -136,7 +136,8 @@ fn record_does_not_replace_mutex_or_foreign_lock() {
 fn mutex_holder_writes_record_and_notifies_waiters() {
     let mut lock = Lock::new();
     assert!(matches!(lock.claim(true), ClaimOutcome::Granted { .. }));
-    let (waiter, mut messages) = (ClaimId::new(7, 1), lock.server.connect());
+    let waiter = ClaimId::new(7, 1);
+    let mut messages = lock.server.connect();
     messages.send(&["SUBSCRIBE", &Space::new("p:").unwrap().channel(7)]);
     lock.connection.send(&["RPUSH", &lock.keys.queue, &waiter.to_string()]);
     let held_by = |claim: ClaimId| format!("1 4\nh {claim} 1\n");

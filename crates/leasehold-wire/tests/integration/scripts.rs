@@ -37,7 +37,8 @@ fn random_requests_match_reference_on_cluster() {
 fn lease_is_renewed_during_cluster_slot_migration() {
     let source = Server::start_cluster();
     let target = source.start_second_node();
-    let (mut source_conn, mut target_conn) = (source.connect(), target.connect());
+    let mut source_conn = source.connect();
+    let mut target_conn = target.connect();
     let keys = Space::new(Space::DEFAULT_PREFIX)
         .unwrap()
         .on_cluster()
@@ -64,7 +65,8 @@ fn lease_is_renewed_during_cluster_slot_migration() {
         Reply::Bytes(id) => String::from_utf8(id).unwrap(),
         other => panic!("{other:?}"),
     };
-    let (source_id, target_id) = (node_id(&mut source_conn), node_id(&mut target_conn));
+    let source_id = node_id(&mut source_conn);
+    let target_id = node_id(&mut target_conn);
     assert_eq!(
         target_conn.send(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &source_id]),
         Reply::Ok
@@ -138,7 +140,8 @@ struct Resource {
 impl RandomWalk {
     fn new(server: &Server, layout: fn(Space) -> Space, seed: u64) -> RandomWalk {
         let space = layout(Space::new(Space::DEFAULT_PREFIX).unwrap());
-        let (mut connection, mut messages) = (server.connect(), server.connect());
+        let mut connection = server.connect();
+        let mut messages = server.connect();
         for client in 1..=CLIENTS {
             messages.send(&["SUBSCRIBE", &space.channel(client)]);
         }
@@ -196,7 +199,9 @@ impl RandomWalk {
     }
 
     fn claim(&mut self, now: Instant, index: usize) {
-        let (terms, wait, overtaken) = (self.terms(), self.random(4) > 0, self.random(4) == 0);
+        let terms = self.terms();
+        let wait = self.random(4) > 0;
+        let overtaken = self.random(4) == 0;
         let claim_index = if self.random(2) == 0 { self.pick_claim(now, index) } else { None };
         let claim_index = claim_index.unwrap_or_else(|| {
             let client = 1 + self.random(CLIENTS as usize) as u64;
@@ -209,7 +214,8 @@ impl RandomWalk {
         *number += 1;
         // As if this request had been sent before the last two.
         let no = ReqNo(if overtaken { number.saturating_sub(2) } else { *number });
-        let (id, options) = (*id, ClaimOptions { no, first: false, wait, spare: 0 });
+        let id = *id;
+        let options = ClaimOptions { no, first: false, wait, spare: 0 };
 
         // Only on Redis does an expired entry regain its position, which `queue.rs` tests. The
         // reference has dropped the entry, so the server must drop it too.
@@ -372,8 +378,8 @@ impl RandomWalk {
     }
 
     fn terms(&mut self) -> LeaseTerms {
-        let (lock_delay, place_margin) =
-            (WINDOW_INTERVAL * self.random(3) as u32, WINDOW_INTERVAL * self.random(2) as u32);
+        let lock_delay = WINDOW_INTERVAL * self.random(3) as u32;
+        let place_margin = WINDOW_INTERVAL * self.random(2) as u32;
         LeaseTerms {
             ttl: self.random_duration(),
             lock_delay,

@@ -13,7 +13,8 @@ const LONG_DELAY: Duration = Duration::from_secs(60);
 
 /// After a release with `keep`, no claim is granted, not even the owner's. The release is final.
 pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut job = first.acquire(&resource).await;
     let keep = ReleaseMode::Own { keep: LONG_DELAY };
@@ -51,7 +52,8 @@ pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
 pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let resource = unique_name(store);
-    let (mut job, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
+    let mut job = client.attempt(&resource);
+    let mut waiter = client.attempt(&resource);
     job.expect_granted().await;
     waiter.expect_queued().await;
     assert_eq!(job.release(ReleaseMode::Own { keep: LONG_DELAY }).await, ReleaseReply::Released);
@@ -65,7 +67,8 @@ pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
 
 /// After a loss, all claims wait for the lock delay, including the previous holder's.
 pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let terms = LeaseTerms { lock_delay: LONG_DELAY, ..short_terms() };
     let mut dead = first.attempt(&resource).with(terms).acquire().await;

@@ -75,7 +75,8 @@ impl Harness {
         let permits = clients[0].capabilities().permits;
         let resources =
             vec![(unique_name(store), 1), (unique_name(store), if permits { 4 } else { 1 })];
-        let (rng, table) = (SplitMix(seed), Table::new(0));
+        let rng = SplitMix(seed);
+        let table = Table::new(0);
         Harness { rng, clients, resources, table, ..Harness::default() }
     }
 
@@ -130,7 +131,8 @@ impl Harness {
     }
 
     fn reference_claim(&mut self, idx: usize, wait: bool) -> Outcome<ClaimReply> {
-        let (now, attempt) = (self.now(), &self.attempts[idx].attempt);
+        let now = self.now();
+        let attempt = &self.attempts[idx].attempt;
         let ask = ClaimOptions {
             no: attempt.last_request(),
             first: attempt.last_request() == ReqNo(1),
@@ -220,7 +222,8 @@ impl Harness {
         let view = self.table.inspect(now, resource);
         // Holders of several permits have no order among themselves.
         let map = |claims: Vec<_>| claims.into_iter().collect::<BTreeMap<Option<ClaimId>, _>>();
-        let (holders, reference) = (map(states(&actual.holders)), map(view_states(&view.holders)));
+        let holders = map(states(&actual.holders));
+        let reference = map(view_states(&view.holders));
         let waiters = (states(&actual.waiters), view_states(&view.waiters));
         let step = self.step;
         assert_eq!(

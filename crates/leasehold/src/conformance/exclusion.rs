@@ -18,7 +18,8 @@ pub async fn a_free_resource_is_granted(store: &dyn Store) {
 
 /// A claim with `wait: false` on a held resource is busy and is not queued. It may name the holder.
 pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
     let mut contender = second.attempt(&resource);
@@ -66,7 +67,8 @@ pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
 pub async fn claims_of_one_client_exclude_each_other(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    let (mut one, mut other) = (client.attempt(&resource), client.attempt(&resource));
+    let mut one = client.attempt(&resource);
+    let mut other = client.attempt(&resource);
     one.expect_granted().await;
     other.expect_busy().await;
     other.expect_lost().await;
@@ -78,7 +80,8 @@ pub async fn claims_of_one_client_exclude_each_other(store: &dyn Store) {
 
 /// Holding one resource does not affect another.
 pub async fn resources_do_not_touch_each_other(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     let mut held = first.attempt(&unique_name(store));
     let mut free = second.attempt(&unique_name(store));
     held.expect_granted().await;

@@ -42,7 +42,8 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     let mut queue = Vec::new();
     for _ in 0..8 {
         let client = TestClient::new(store).await;
-        let (mut waiter, sent) = (client.attempt(&resource), store.world().now());
+        let mut waiter = client.attempt(&resource);
+        let sent = store.world().now();
         let reply = waiter.send_claim(true).await;
         // A slow store keeps its queue short, so that the holder can renew.
         let is_slow = store.world().now().since(sent) > Duration::from_millis(100);
@@ -87,7 +88,8 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
 pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let resource = unique_name(store);
-    let (mut holder, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
+    let mut holder = client.attempt(&resource);
+    let mut waiter = client.attempt(&resource);
     holder.expect_granted().await;
     // Long enough for a slow machine, but the entry would expire before the second renewal below.
     waiter.terms.place_life = SHORT_TTL * 5;
@@ -153,7 +155,8 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
     let margin = long_terms().place_life - Duration::from_millis(200);
     let mut late =
         client.attempt(&resource).with(LeaseTerms { place_margin: margin, ..long_terms() });
-    let (mut second, mut third) = (client.attempt(&resource), client.attempt(&resource));
+    let mut second = client.attempt(&resource);
+    let mut third = client.attempt(&resource);
     late.expect_queued().await;
     second.expect_queued().await;
     store.world().sleep(Duration::from_millis(400)).await;

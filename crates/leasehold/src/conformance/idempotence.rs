@@ -31,7 +31,8 @@ pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let mut second = TestClient::new(store).await;
     let resource = unique_name(store);
-    let (mut owner, mut waiter) = (first.attempt(&resource), second.attempt(&resource));
+    let mut owner = first.attempt(&resource);
+    let mut waiter = second.attempt(&resource);
     let token = owner.expect_granted().await;
     waiter.expect_queued().await;
     assert!(owner.expect_granted().await > token, "a repeat must get a larger token");
@@ -69,7 +70,8 @@ pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let resource = unique_name(store);
     let mut holder = client.attempt(&resource);
-    let (mut first, mut second) = (client.attempt(&resource), client.attempt(&resource));
+    let mut first = client.attempt(&resource);
+    let mut second = client.attempt(&resource);
     holder.expect_granted().await;
     first.expect_queued().await;
     second.expect_queued().await;
@@ -90,7 +92,8 @@ pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
 pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let resource = unique_name(store);
-    let (mut holder, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
+    let mut holder = client.attempt(&resource);
+    let mut waiter = client.attempt(&resource);
     holder.expect_granted().await;
     waiter.expect_queued().await;
     waiter.terms = short_terms();

@@ -21,12 +21,14 @@ pub async fn a_resource_that_nobody_uses_is_shown_free(store: &dyn Store) {
 
 /// Any client sees the holder and the waiters in order, with their clients, ages and time left.
 pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store) {
-    let (first, second, third) =
-        (TestClient::new(store).await, TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
+    let third = TestClient::new(store).await;
     let resource = unique_name(store);
     let start = store.world().now();
     let holder = first.acquire(&resource).await;
-    let (mut one, mut other) = (third.attempt(&resource), second.attempt(&resource));
+    let mut one = third.attempt(&resource);
+    let mut other = second.attempt(&resource);
     if first.capabilities().queue {
         one.expect_queued().await;
         other.expect_queued().await;
@@ -63,7 +65,8 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
 
 /// If an engine implements `watch`, it reports a grant, a release and an expiry.
 pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
-    let (client, follower) = (TestClient::new(store).await, TestClient::new(store).await);
+    let client = TestClient::new(store).await;
+    let follower = TestClient::new(store).await;
     let resource = unique_name(store);
     let await_change = async |known: Option<ClaimId>| loop {
         let lock = follower.inspect(&resource).await;
@@ -112,7 +115,8 @@ fn assert_plausible(info: &ClaimInfo, elapsed: Duration) {
 
 /// `list` shows all resources in use, sorted by name. A released resource disappears from it.
 pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     let prefix = unique_name(store);
     let mut held = Vec::new();
     for part in ["b", "a", "c:d", "ä"] {
@@ -156,7 +160,8 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
-    let (mut holder, mut waiter) = (first.attempt(&resource), second.attempt(&resource));
+    let mut holder = first.attempt(&resource);
+    let mut waiter = second.attempt(&resource);
     holder.expect_granted().await;
     waiter.expect_queued().await;
     let is_listed = async || {
@@ -174,7 +179,8 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
 
 /// A detached hold is shown as such at once, outlives its client, and is managed by its claim id.
 pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     if !first.capabilities().detached_holds {
         return;
     }
@@ -195,7 +201,8 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
 
 /// Closing an engine releases none of its holds: they stay until their leases expire.
 pub async fn a_goodbye_touches_no_hold(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
     let by_claim = holder.via(&second);

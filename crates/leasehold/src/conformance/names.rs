@@ -65,7 +65,8 @@ const UNUSUAL_NAMES: &[&str] = &[
 
 /// Unusual names can all be held at once, are shown unchanged, and leave nothing behind.
 pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     // Both as a prefix and as a suffix: a store may interpret either end of a name.
     let run_id = format!("{:016x}", store.world().random());
     let names: Vec<ResourceName> = UNUSUAL_NAMES
@@ -104,9 +105,11 @@ pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let run_id = format!("{:016x}", store.world().random());
     let longest = |suffix: &str| name(&format!("{run_id}{}{suffix}", "é".repeat(247)));
-    let (one, other) = (longest("aa"), longest("ab"));
+    let one = longest("aa");
+    let other = longest("ab");
     assert_eq!(one.as_str().len(), ResourceName::MAX_BYTES);
-    let (mut first, mut second) = (client.attempt(&one), client.attempt(&other));
+    let mut first = client.attempt(&one);
+    let mut second = client.attempt(&other);
     first.expect_granted().await;
     second.expect_granted().await;
     client.attempt(&one).expect_busy().await;
@@ -125,7 +128,8 @@ pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
     let mut waiting = Vec::new();
     for part in ["", "{a}", "a", ":queue", "*", "'", "☃"] {
         let resource = name(&format!("{run_id}{part}"));
-        let (mut holder, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
+        let mut holder = client.attempt(&resource);
+        let mut waiter = client.attempt(&resource);
         waiter.terms = LeaseTerms { lock_delay: waiter.terms.ttl, ..waiter.terms };
         holder.expect_granted().await;
         waiter.expect_queued().await;

@@ -11,8 +11,8 @@ use leasehold_core::{LeaseSpan, PermitRequest, RenewReply};
 pub async fn as_many_hold_as_fit(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
     let resource = unique_name(store);
-    let (mut two, mut one) =
-        (client.attempt(&resource).permits(2, 3), client.attempt(&resource).permits(1, 3));
+    let mut two = client.attempt(&resource).permits(2, 3);
+    let mut one = client.attempt(&resource).permits(1, 3);
     two.expect_granted().await;
     one.expect_granted().await;
     client.attempt(&resource).permits(1, 3).expect_busy().await;
@@ -135,7 +135,9 @@ pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
     let resource = unique_name(store);
     let new = |client: &TestClient| client.attempt(&resource).permits(1, 2);
-    let (mut first, mut second, mut third) = (new(&client), new(&client), new(&client));
+    let mut first = new(&client);
+    let mut second = new(&client);
+    let mut third = new(&client);
     first.expect_granted().await;
     second.expect_granted().await;
     third.expect_queued().await;
@@ -170,7 +172,8 @@ pub async fn only_permits_in_use_are_resized(store: &dyn Store) {
 
 /// A detached hold keeps all its permits, even if another client renews it.
 pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
         return;
     }

@@ -67,7 +67,8 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
     if !clients[0].capabilities().permits {
         return;
     }
-    let (resource, mut held) = (unique_name(store), Vec::<Attempt>::new());
+    let resource = unique_name(store);
+    let mut held = Vec::<Attempt>::new();
     for _ in 0..60 {
         let random = store.world().random();
         let client = &clients[(random % 2) as usize];
@@ -100,8 +101,8 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
 /// waiters for a semaphore of two.
 pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, permits_and_queue).await else { return };
-    let (reader, writer) =
-        ((1, PermitRequest::READERS), (PermitRequest::READERS, PermitRequest::READERS));
+    let reader = (1, PermitRequest::READERS);
+    let writer = (PermitRequest::READERS, PermitRequest::READERS);
     for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 0)] {
         let resource = unique_name(store);
         let attempt = |(permits, capacity)| client.attempt(&resource).permits(permits, capacity);
@@ -140,7 +141,8 @@ pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
 
 /// A client can renew a detached writer by its claim id without knowing that it is a writer.
 pub async fn a_detached_writer_stays_one(store: &dyn Store) {
-    let (first, second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let second = TestClient::new(store).await;
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
         return;
     }

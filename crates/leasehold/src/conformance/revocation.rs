@@ -9,7 +9,8 @@ use leasehold_core::{ClaimReply, LeaseTerms, ReleaseMode, ReleaseReply};
 
 /// A revoked holder is notified and cannot renew. The next claim waits for its release.
 pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
-    let (mut first, mut second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let mut first = TestClient::new(store).await;
+    let mut second = TestClient::new(store).await;
     let operator = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.acquire(&resource).await;
@@ -43,7 +44,8 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
 
 /// If a revoked holder never releases, the lock is free when its lease expires, and not sooner.
 pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
-    let (first, operator) = (TestClient::new(store).await, TestClient::new(store).await);
+    let first = TestClient::new(store).await;
+    let operator = TestClient::new(store).await;
     let resource = unique_name(store);
     let ttl = SHORT_TTL * 3;
     let mut holder = first.attempt(&resource).with(LeaseTerms { ttl, ..short_terms() });
@@ -60,7 +62,8 @@ pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
 
 /// `RevokeNow` grants the next claim at once, and the old holder's requests do not affect it.
 pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
-    let (mut first, mut second) = (TestClient::new(store).await, TestClient::new(store).await);
+    let mut first = TestClient::new(store).await;
+    let mut second = TestClient::new(store).await;
     let operator = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);

@@ -153,7 +153,8 @@ impl TestClient {
     }
 
     async fn recv_event<T>(&mut self, label: &str, pick: impl Fn(&Event) -> Option<T>) -> T {
-        let (timeout, deadline) = (self.timer.timeout, self.timer.deadline());
+        let timeout = self.timer.timeout;
+        let deadline = self.timer.deadline();
         loop {
             if let Some(at) = self.pending.iter().position(|event| pick(event).is_some()) {
                 return pick(&self.pending.remove(at)).expect("the event has just matched");
@@ -282,7 +283,8 @@ impl Attempt {
     }
 
     pub(super) async fn poll_until_granted(&mut self) -> Grant {
-        let (timeout, deadline) = (self.timer.timeout, self.timer.deadline());
+        let timeout = self.timer.timeout;
+        let deadline = self.timer.deadline();
         loop {
             match self.send_claim(true).await {
                 ClaimReply::Granted(grant) => {
@@ -416,7 +418,8 @@ pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resourc
 }
 
 pub(super) async fn eventually(store: &dyn Store, label: &str, condition: impl AsyncFn() -> bool) {
-    let (timeout, deadline) = (store.timeout(), store.world().now() + store.timeout());
+    let timeout = store.timeout();
+    let deadline = store.world().now() + store.timeout();
     while !condition().await {
         assert!(store.world().now() < deadline, "{label}: not within {timeout:?}");
         store.world().sleep(POLL_INTERVAL).await;

@@ -25,7 +25,8 @@ pub async fn tokens_rise_across_clients_and_resources(store: &dyn Store) {
 
 /// The first token of a new client is larger than all earlier tokens.
 pub async fn a_new_client_starts_above_all_earlier_tokens(store: &dyn Store) {
-    let (mut last, mut resource) = (LastToken::default(), unique_name(store));
+    let mut last = LastToken::default();
+    let mut resource = unique_name(store);
     for _ in 0..4 {
         let client = TestClient::new(store).await;
         if client.capabilities().one_token_order {
@@ -43,7 +44,8 @@ pub async fn a_hand_offs_token_is_between_those_around_it(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
     let resource = unique_name(store);
     let mut last = LastToken::default();
-    let (mut holder, mut waiter) = (client.attempt(&resource), client.attempt(&resource));
+    let mut holder = client.attempt(&resource);
+    let mut waiter = client.attempt(&resource);
     last.expect_larger(holder.expect_granted().await);
     waiter.expect_queued().await;
     holder.expect_released().await;

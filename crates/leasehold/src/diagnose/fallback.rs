@@ -48,8 +48,8 @@ pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>
 
 fn check_switches(epoch: u16) -> Finding {
     let used = epoch.saturating_sub(1).min(MAX_SWITCHES);
-    let (id, detail) =
-        ("fallback.changes", format!("{used} of {MAX_SWITCHES} changes of store are used"));
+    let id = "fallback.changes";
+    let detail = format!("{used} of {MAX_SWITCHES} changes of store are used");
     if epoch < MAX_SWITCHES - 100 {
         return Finding::ok(id, "locks can change the store", detail);
     }
@@ -66,7 +66,8 @@ fn check_switches(epoch: u16) -> Finding {
 /// Finds lock names that are in use both by clients with the fallback and by clients without it.
 async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
     let direct = connect(url).await.ok()?;
-    let (with_fallback, without) = (client.list().await.ok()?, direct.list().await.ok()?);
+    let with_fallback = client.list().await.ok()?;
+    let without = direct.list().await.ok()?;
     direct.shutdown().await;
     let names: BTreeSet<&str> = with_fallback.iter().map(|lock| lock.resource.as_str()).collect();
     let shared: Vec<&str> = without

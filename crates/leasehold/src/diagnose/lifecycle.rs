@@ -94,7 +94,8 @@ struct TestLock<'a> {
 impl TestLock<'_> {
     /// Runs all steps, and returns the time from the release until the waiter had the lock.
     async fn run(&mut self) -> Result<Duration, Error> {
-        let (first, second) = (self.lock(0)?, self.lock(1)?);
+        let first = self.lock(0)?;
+        let second = self.lock(1)?;
         let holder = self.check_grant(first.try_acquire().await?)?;
 
         self.step = "queue";
@@ -186,7 +187,8 @@ fn report_success(
     notified_after: Duration,
     should_notify: bool,
 ) -> Finding {
-    let (kind, store) = (lock_kind(id), Url::parse(url).title());
+    let kind = lock_kind(id);
+    let store = Url::parse(url).title();
     let detail = format!(
         "{store}: acquired, queued, renewed, handed off, force-released and released, with rising tokens"
     );

@@ -57,7 +57,8 @@ async fn run_on_thread(
     let runtime = Runtime::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
     let thread = RuntimeGuard(runtime.clone());
-    let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
+    let url = clean_url(url)?;
+    let fallback = fallback.map(clean_url).transpose()?;
     let findings = runtime.spawn_with_output(async move {
         check_all(&url, fallback.as_deref(), &thread.0, read_only).await
     });
@@ -264,7 +265,8 @@ fn forbids_locks(finding: &Finding) -> bool {
 
 /// Measures how long it takes to acquire and release a test lock.
 async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
-    let (client, name) = (connect(url).await?, unique_name());
+    let client = connect(url).await?;
+    let name = unique_name();
     let lock = client.mutex(&name)?;
     let mut times = Vec::new();
     // A store that allows one write per second would take most of a minute for all rounds.
@@ -290,7 +292,8 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
         .remedy("Grant DELETE on the table of the locks."));
     }
     times.sort();
-    let (median, max) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let max = times[times.len() - 1];
     let detail = format!("a lock and its release took {median:.1?}, and {max:.1?} at most");
     Ok(if max < Duration::from_millis(500) {
         Finding::ok(id, "the server responds in time", detail)

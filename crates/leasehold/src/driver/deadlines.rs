@@ -89,7 +89,8 @@ impl DeadlineTask {
     pub(super) fn start(runtime: &Runtime) -> Option<Arc<DeadlineTask>> {
         runtime::simulation::current()?;
         let task = Arc::new(DeadlineTask { timers: Timers::new(), changed: Default::default() });
-        let (spawned, clock) = (Arc::clone(&task), runtime.clone());
+        let spawned = Arc::clone(&task);
+        let clock = runtime.clone();
         runtime.spawn(async move {
             spawned.timers.run(&clock, &spawned.changed, |watched| watched.tick()).await;
         });

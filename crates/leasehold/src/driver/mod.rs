@@ -94,7 +94,8 @@ pub(crate) struct EventRouter {
 
 impl EventRouter {
     pub(crate) fn event_sender(&self) -> EventSender {
-        let (router, capacity_router) = (self.clone(), self.clone());
+        let router = self.clone();
+        let capacity_router = self.clone();
         let events = EventSender::new(move |event| {
             if let Some(driver) = router.driver() {
                 driver.deliver(event);
@@ -233,8 +234,9 @@ impl Driver {
         if let Some(queue) = self.queue_of(claim) {
             let wanted = queue.spec.permits.capacity();
             let resource = queue.spec.resource.clone();
-            let (elapsed, release_latency, kind) =
-                (Duration::ZERO, None, EventKind::Capacity { in_use, wanted });
+            let elapsed = Duration::ZERO;
+            let release_latency = None;
+            let kind = EventKind::Capacity { in_use, wanted };
             let event =
                 LockEvent { resource, claim, after: elapsed, took: release_latency, what: kind };
             self.observers.report_capacity(event, self.runtime.now());

@@ -172,7 +172,8 @@ impl QueueStep<'_> {
     pub(super) fn release(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
         let mut state = hold.lock();
         state.mark_ended(self.now);
-        let (may_hand_off, waited) = (state.may_hand_off, state.waited);
+        let may_hand_off = state.may_hand_off;
+        let waited = state.waited;
         let held = state.ended_at.unwrap_or(self.now).since(state.granted_at);
         drop(state);
         let LockSpec { resource, resumed, .. } = &self.queue.spec;
@@ -226,7 +227,8 @@ impl QueueStep<'_> {
     /// False if the client was shut down.
     fn start_claim(&mut self) -> bool {
         let new = || ClaimId::new(self.driver.client_id, self.driver.runtime.random());
-        let (id, now) = (self.queue.spec.resumed.map_or_else(new, |it| it.claim), self.now);
+        let id = self.queue.spec.resumed.map_or_else(new, |it| it.claim);
+        let now = self.now;
         if !self.driver.register_claim(id, self.queue) {
             return false;
         }
@@ -451,7 +453,9 @@ impl QueueStep<'_> {
 
     /// Schedules the next tick on the driver thread and on the deadline thread.
     fn schedule_timers(&mut self) {
-        let (driver, now, state) = (self.driver, self.now, &mut *self.state);
+        let driver = self.driver;
+        let now = self.now;
+        let state = &mut *self.state;
         let near_max_hold = state.claims.iter().filter_map(|claim| claim.near_max_hold);
         let wake_at = state.machine.poll_wake().into_iter().chain(near_max_hold).min();
         // Keep a timer that is too early: one extra tick is cheaper than moving it at every step.

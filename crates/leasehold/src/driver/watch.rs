@@ -28,7 +28,8 @@ const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 impl Driver {
     /// Returns the holders and waiters of a resource.
     pub(crate) async fn inspect(&self, resource: &ResourceName) -> Result<Inspection, Error> {
-        let (engine, resource) = (Arc::clone(&self.engine), resource.clone());
+        let engine = Arc::clone(&self.engine);
+        let resource = resource.clone();
         self.call(READ_TIMEOUT, |io_deadline| engine.inspect(resource, io_deadline)).await
     }
 
@@ -57,7 +58,8 @@ impl Driver {
         loop {
             let round_start = self.runtime.now();
             if let Some(previous) = previous {
-                let (engine, name) = (Arc::clone(&self.engine), resource.clone());
+                let engine = Arc::clone(&self.engine);
+                let name = resource.clone();
                 let changed =
                     self.call(NOTIFICATION_TIMEOUT, |_| engine.watch(name, previous.clone()));
                 // An error means that the store has no notifications, or that the wait timed out.

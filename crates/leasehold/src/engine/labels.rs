@@ -135,7 +135,8 @@ mod tests {
 
     #[test]
     fn older_versions_ignore_labels() {
-        let (labels, name) = (Labels::default(), ResourceName::new("a").unwrap());
+        let labels = Labels::default();
+        let name = ResourceName::new("a").unwrap();
         labels.insert(&name, ClaimId::new(1, 2), "a \"}\n label".into());
 
         let stored = labels.append_for_resource(&name, CLIENT_JSON).unwrap();
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn labels_are_bounded_and_removed_with_claims() {
-        let (labels, name) = (Labels::default(), ResourceName::new("a").unwrap());
+        let labels = Labels::default();
+        let name = ResourceName::new("a").unwrap();
         let claims = || (0..5_000).map(|serial| ClaimId::new(1, serial));
 
         claims().for_each(|claim| labels.insert(&name, claim, "x".repeat(200).into()));

@@ -235,8 +235,12 @@ impl Capabilities {
 
     /// Returns capabilities in which only `detached_holds` is true.
     pub const fn new(name: &'static str, reach: Reach) -> Capabilities {
-        let (queue, permits, push) = (false, false, false);
-        let (hand_off, spare_tokens, one_token_order) = (false, false, false);
+        let queue = false;
+        let permits = false;
+        let push = false;
+        let hand_off = false;
+        let spare_tokens = false;
+        let one_token_order = false;
         Capabilities {
             name,
             reach,
@@ -467,7 +471,8 @@ impl ClaimInfo {
             HoldState::Cooldown => ClaimState::Cooldown,
             HoldState::Revoked => ClaimState::Revoked,
         };
-        let (since, lease_left) = (Some(view.since), Some(view.left));
+        let since = Some(view.since);
+        let lease_left = Some(view.left);
         ClaimInfo {
             claim: Some(view.claim),
             foreign: None,

@@ -79,7 +79,8 @@ impl PendingReplies {
         request: Request,
     ) -> impl Future<Output = Reply> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
-        let (claim, number) = (request.claim, request.number);
+        let claim = request.claim;
+        let number = request.number;
         let timeout_reply = request.refuse(Error::unanswered());
         // Register first: the reply may arrive on another thread before `send` returns.
         self.entries.locked().push(PendingReply { claim, number, sender });

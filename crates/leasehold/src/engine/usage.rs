@@ -162,8 +162,10 @@ mod tests {
 
     #[test]
     fn hot_lock_is_counted_exactly_in_bounded_report() {
-        let (counter, mut now) = (UsageCounter::default(), Instant::from_nanos(1));
-        let (held, waited) = (Duration::from_micros(3), Duration::from_micros(5));
+        let counter = UsageCounter::default();
+        let mut now = Instant::from_nanos(1);
+        let held = Duration::from_micros(3);
+        let waited = Duration::from_micros(5);
         counter.enable();
 
         for second in 0..3 {

@@ -106,7 +106,8 @@ impl MemoryStore {
     pub fn thaw(&self) {
         let mut state = self.state();
         for (events, request) in state.deferred.take().unwrap_or_default() {
-            let (claim, number) = (request.claim, request.number);
+            let claim = request.claim;
+            let number = request.number;
             let reply = state.execute(crate::runtime::boottime(), request);
             state.outbox.push((events, Event::Reply { claim, number, reply }));
         }
@@ -180,7 +181,8 @@ impl Engine for MemoryEngine {
     }
 
     fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
-        let (store, runtime) = (self.store.clone(), self.runtime.clone());
+        let store = self.store.clone();
+        let runtime = self.runtime.clone();
         Box::pin(async move {
             let subscribe_and_read = || async {
                 store.wait_until_thawed().await?;
@@ -228,7 +230,8 @@ impl MemoryEngine {
         &self,
         action: impl FnOnce(&mut State, Instant) -> T + Send + 'static,
     ) -> EngineFuture<T> {
-        let (store, runtime) = (self.store.clone(), self.runtime.clone());
+        let store = self.store.clone();
+        let runtime = self.runtime.clone();
         Box::pin(async move {
             store.wait_until_thawed().await?;
             let mut state = store.state();
@@ -389,7 +392,8 @@ mod tests {
 
     fn terms() -> LeaseTerms {
         let policy = HoldPolicy::default();
-        let (place_life, place_margin) = (policy.place_life(), policy.heartbeat_interval());
+        let place_life = policy.place_life();
+        let place_margin = policy.heartbeat_interval();
         LeaseTerms { ttl: policy.ttl, lock_delay: Duration::ZERO, place_life, place_margin }
     }
 
@@ -493,8 +497,8 @@ mod tests {
 
     #[test]
     fn only_stores_with_same_name_share_locks() {
-        let (one, same_name) =
-            (engine(&MemoryStore::named("tests: a")), engine(&MemoryStore::named("tests: a")));
+        let one = engine(&MemoryStore::named("tests: a"));
+        let same_name = engine(&MemoryStore::named("tests: a"));
         let others = [engine(&MemoryStore::named("tests: b")), engine(&MemoryStore::new())];
         assert!(is_granted(poll_once(claim(&one, 1))));
         assert!(!is_granted(poll_once(claim(&same_name, 2))));

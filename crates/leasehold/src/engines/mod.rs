@@ -158,7 +158,8 @@ pub(crate) async fn open_both(
     let Config { first, first_name, second, timeouts, reach, local_unsafe } =
         Config::parse(&clean_url(url)?, fallback)?;
     let open_first = Box::new(move |context| -> EngineFuture<Arc<dyn Engine>> {
-        let (first, credentials) = (first.clone(), credentials.clone());
+        let first = first.clone();
+        let credentials = credentials.clone();
         Box::pin(async move { open_with_credentials(&first, credentials, context).await })
     });
     let params = FallbackParams { first_name, open_first, timing, timeouts, reach, local_unsafe };

@@ -154,8 +154,10 @@ impl BatchDatabase for SimulatedOpener {
 }
 
 fn to_serializable(statement: &batch::Statement) -> Statement {
-    let (name, text) = (statement.name.as_str().into(), statement.text.clone());
-    let (version, time_base) = (statement.version, statement.time_base_micros());
+    let name = statement.name.as_str().into();
+    let text = statement.text.clone();
+    let version = statement.version;
+    let time_base = statement.time_base_micros();
     let notifications = statement.notifications.iter();
     match statement.kind {
         StatementKind::Load => Statement::Load { name },

@@ -103,14 +103,15 @@ impl Fence {
     /// Run it first in the transaction that writes. It fails if a newer holder has written: roll
     /// back then. Other writers of the same resource wait until the transaction ends.
     pub fn sql(self, resource: impl Into<String>) -> SqlFence {
-        let (create_table, sql) = (include_str!("table.sql"), include_str!("write.sql"));
+        let create_table = include_str!("table.sql");
+        let sql = include_str!("write.sql");
         self.statement(resource.into(), create_table, sql)
     }
 
     /// Like [`Fence::sql`], for MySQL 8.0.16 or newer and MariaDB.
     pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
-        let (create_table, sql) =
-            (include_str!("mysql_table.sql"), include_str!("mysql_write.sql"));
+        let create_table = include_str!("mysql_table.sql");
+        let sql = include_str!("mysql_write.sql");
         self.statement(resource.into(), create_table, sql)
     }
 
@@ -120,7 +121,8 @@ impl Fence {
         create_table: &'static str,
         sql: &'static str,
     ) -> SqlFence {
-        let (token, claim) = (self.token.as_i64(), self.claim.to_string());
+        let token = self.token.as_i64();
+        let claim = self.claim.to_string();
         SqlFence { create_table, sql, resource, token, claim }
     }
 

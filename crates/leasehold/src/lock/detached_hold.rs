@@ -106,7 +106,8 @@ impl DetachedHold {
         let sent_at = driver.runtime().now();
         let renewal = Operation::Renew { detached, tokens: 0 };
         let request = Request::new(self.resource.clone(), self.claim, lease_terms(policy), renewal);
-        let (permits, durability) = (driver.all_held_permits(), policy.durability);
+        let permits = driver.all_held_permits();
+        let durability = policy.durability;
         let reply = driver.renew(Request { want: permits, durability, ..request }).await?;
         Ok(matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
             claim: self.claim,
@@ -162,7 +163,8 @@ impl DetachedHold {
         cooldown: Duration,
         mut retry_if: impl FnMut(&Error) -> bool,
     ) -> Result<Released, Error> {
-        let (driver, mut delay) = (self.session.driver(), Duration::ZERO);
+        let driver = self.session.driver();
+        let mut delay = Duration::ZERO;
         loop {
             match self.release_abandoned(cooldown).await {
                 Err(error) if retry_if(&error) => {}

@@ -58,7 +58,8 @@ impl Notice {
             return Some(Notice::Blocked);
         }
         let mut parts = name.split(':');
-        let (kind, claim) = (parts.next()?, parts.next()?.parse().ok()?);
+        let kind = parts.next()?;
+        let claim = parts.next()?.parse().ok()?;
         match kind {
             "revoked" => Some(Notice::Revoked(claim)),
             "abandoned" => Some(Notice::Abandoned(claim)),

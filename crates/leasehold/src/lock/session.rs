@@ -323,7 +323,8 @@ impl SharedHold {
         if !self.active.is_borrowed() {
             return released;
         }
-        let (session, resource) = (Arc::clone(&self.session), self.active.resource().clone());
+        let session = Arc::clone(&self.session);
+        let resource = self.active.resource().clone();
         DetachedHold::new(session, resource, self.active.claim).release().await
     }
 }

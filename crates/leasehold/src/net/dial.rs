@@ -127,9 +127,11 @@ pub(crate) async fn with_stall_timeout<F: Future>(
     step_timeout: Duration,
     attempt: F,
 ) -> Option<F::Output> {
-    let (mut attempt, deadline) = (pin!(attempt), runtime.now() + MAX_CONNECT_DURATION);
+    let mut attempt = pin!(attempt);
+    let deadline = runtime.now() + MAX_CONNECT_DURATION;
     while runtime.now() < deadline {
-        let (mut stalled, mut is_woken) = (pin!(runtime.sleep(step_timeout)), false);
+        let mut stalled = pin!(runtime.sleep(step_timeout));
+        let mut is_woken = false;
         let step = poll_fn(|context| {
             if let Poll::Ready(output) = attempt.as_mut().poll(context) {
                 return Poll::Ready(ControlFlow::Break(Some(output)));
@@ -161,7 +163,8 @@ pub(crate) async fn first_success<T, E, F>(
 where
     F: Future<Output = Result<T, E>>,
 {
-    let (mut pending, mut running) = (attempts.into_iter().peekable(), FuturesUnordered::new());
+    let mut pending = attempts.into_iter().peekable();
+    let mut running = FuturesUnordered::new();
     let mut last_error = None;
     loop {
         running.extend(pending.next());
@@ -217,7 +220,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshake_succeeds_and_stalled_one_times_out() {
-        let (runtime, second) = (Runtime::with_thread("dial").unwrap(), Duration::from_secs(1));
+        let runtime = Runtime::with_thread("dial").unwrap();
+        let second = Duration::from_secs(1);
         let handshake = async |steps: &[u32]| {
             for seconds in steps {
                 runtime.sleep(second * *seconds).await;

@@ -99,7 +99,8 @@ impl SimulatedPool {
 
     /// Calls a remote procedure.
     pub(crate) fn call(self, target: &str, body: Vec<u8>) -> Boxed<io::Result<NetworkResponse>> {
-        let (method, target) = ("POST".to_owned(), target.to_owned());
+        let method = "POST".to_owned();
+        let target = target.to_owned();
         self.send(NetworkRequest { method, target, headers: Vec::new(), body })
     }
 }

@@ -178,7 +178,8 @@ impl CredentialSource {
     /// Records the result of a login. During the grace period, a rejection becomes an outage.
     pub(crate) fn on_login<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
         let Some(calls) = &self.0 else { return login };
-        let (now, mut state) = (calls.runtime.now(), calls.state.locked());
+        let now = calls.runtime.now();
+        let mut state = calls.state.locked();
         match login {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
                 let in_grace =
@@ -223,7 +224,8 @@ impl ProviderCalls {
             return None;
         }
         if state.call.as_ref().is_none_or(|call| call.has_changed().is_err()) {
-            let ((running, call), calls) = (watch::channel(()), Arc::clone(self));
+            let (running, call) = watch::channel(());
+            let calls = Arc::clone(self);
             state.call = Some(call);
             // User code never runs on the driver's thread.
             let started = Runtime::thread("leasehold-credentials", move || {
@@ -240,7 +242,10 @@ impl ProviderCalls {
         let mut state = self.state.locked();
         state.returned_at = Some(self.runtime.now());
         match result {
-            Ok(credentials) => (state.last, state.failure) = (Some(credentials), None),
+            Ok(credentials) => {
+                state.last = Some(credentials);
+                state.failure = None;
+            }
             Err(error) => state.failure = Some(provider_error(io::Error::other(error))),
         }
     }

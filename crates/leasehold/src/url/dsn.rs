@@ -52,7 +52,8 @@ fn move_login(text: &str, plus_is_space: bool) -> String {
         let value = if plus_is_space { value.replace('+', " ") } else { value.to_owned() };
         Some(encode(&percent_decode_str(&value).collect::<Vec<u8>>(), LOGIN_SET))
     };
-    let (user, password) = (take(&["user", "username"]), take(&["password"]));
+    let user = take(&["user", "username"]);
+    let password = take(&["password"]);
     if !url.has_slashes() || user.is_none() && password.is_none() {
         return text.to_owned();
     }
@@ -177,7 +178,8 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
     };
     let [user, password, database] = ["user", "password", "dbname"]
         .map(|keyword| take(keyword).map(|value| encode(value.as_bytes(), LOGIN_SET)));
-    let (host, port) = (take("host"), take("port"));
+    let host = take("host");
+    let port = take("port");
     let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
     let address = match (host.as_deref().filter(is_plain), port.as_deref()) {
         (Some(host), None) => host.to_owned(),
@@ -242,12 +244,14 @@ fn libpq_pairs(mut text: &str) -> Option<Vec<(&str, String)>> {
     let mut pairs = Vec::new();
     while !text.is_empty() {
         let (keyword, rest) = text.split_once('=')?;
-        let (keyword, rest) = (keyword.trim_end(), rest.trim_start());
+        let keyword = keyword.trim_end();
+        let rest = rest.trim_start();
         if keyword.is_empty() || !keyword.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
             return None;
         }
         let is_quoted = rest.starts_with('\'');
-        let (mut chars, mut value) = (rest[usize::from(is_quoted)..].chars(), String::new());
+        let mut chars = rest[usize::from(is_quoted)..].chars();
+        let mut value = String::new();
         loop {
             match chars.next() {
                 Some('\\') => value.extend(chars.next()),

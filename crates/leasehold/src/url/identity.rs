@@ -22,7 +22,8 @@ impl Url<'_> {
             _ => return literal,
         };
         let url = Url { tail: &literal[self.head.len()..], ..*self }.split_at(None);
-        let (host, mut path) = (url.hosts(), url.path().to_owned());
+        let host = url.hosts();
+        let mut path = url.path().to_owned();
         // An IPv6 address has colons inside its brackets.
         let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
         let is_single = !host.is_empty() && !host.contains(',');

@@ -160,7 +160,8 @@ impl<'a> Url<'a> {
 
     /// Returns how to turn TLS on, if the URL leaves it off.
     pub(crate) fn missing_tls(&self) -> Option<&'static str> {
-        let (scheme, name) = (self.scheme()?, self.scheme_name());
+        let scheme = self.scheme()?;
+        let name = self.scheme_name();
         let enables_tls = |option: &str| {
             let (name, value) = option.split_once('=').unwrap_or_default();
             let is_name = |known| is_same_option(known, name);

@@ -39,7 +39,8 @@ async fn await_empty(client: &Client) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_excludes_contender_until_released() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
 
     let guard = one.mutex("order:1:pay").unwrap().try_acquire().await.unwrap().unwrap();
     assert_eq!(guard.state(), GuardState::Held);
@@ -73,7 +74,8 @@ async fn compiler_warns_about_unused_guard_and_lock() {
 #[tokio::test]
 async fn waiter_times_out_or_is_granted_on_release() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
 
     let timed_out =
@@ -120,7 +122,8 @@ async fn guard_reports_loss_while_store_is_frozen() {
 #[tokio::test]
 async fn stale_guard_reports_loss_and_cannot_release_successor() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
     store.expire(guard.resource());
     let next = two.mutex("a").unwrap().try_acquire().await.unwrap().unwrap();
@@ -211,7 +214,8 @@ async fn owner_reenters_without_request_to_store() {
 #[tokio::test]
 async fn cancelled_acquire_leaves_nothing_behind() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
     for n in 0..50 {
         let lock = two.mutex("a").unwrap();
@@ -243,7 +247,8 @@ async fn run_returns_result_or_cancels_work_on_loss() {
 #[tokio::test]
 async fn detached_hold_is_renewed_and_released_by_claim_id() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let detached =
         one.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap().detach().await.unwrap();
     one.shutdown().await;
@@ -259,7 +264,8 @@ async fn detached_hold_is_renewed_and_released_by_claim_id() {
 #[tokio::test]
 async fn revoked_holder_is_notified_and_blocks_until_release() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(two.revoke("a", false).await.unwrap(), 1);
     assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Revoked);
@@ -369,7 +375,8 @@ async fn dropping_last_handle_waits_for_releases() {
 #[tokio::test]
 async fn shutdown_releases_holds_and_cancels_waits() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().local_queue(false).acquire().await.unwrap();
     let lock = one.mutex("a").unwrap().local_queue(false);
     let waiting = tokio::spawn(async move { lock.acquire().await });
@@ -423,7 +430,8 @@ async fn acquire_after_shutdown_fails() {
 #[tokio::test]
 async fn shutdown_cancels_work_and_keeps_min_hold() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard =
         one.mutex("a").unwrap().min_hold(Duration::from_secs(3600)).acquire().await.unwrap();
     let work = tokio::spawn(async move { guard.run(std::future::pending::<()>()).await });
@@ -437,7 +445,8 @@ async fn shutdown_cancels_work_and_keeps_min_hold() {
 #[tokio::test]
 async fn zero_timeout_tries_once() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().acquire_timeout(Duration::ZERO).await.unwrap().unwrap();
     assert!(two.mutex("a").unwrap().acquire_timeout(Duration::ZERO).await.unwrap().is_none());
     guard.release().await.unwrap();
@@ -458,7 +467,8 @@ async fn timing_that_consumes_whole_lease_is_rejected() {
 #[tokio::test]
 async fn guard_reports_doubt_while_driver_thread_is_blocked() {
     let store = MemoryStore::new();
-    let ((runtime_tx, runtime_rx), engine_store) = (channel(), store.clone());
+    let (runtime_tx, runtime_rx) = channel();
+    let engine_store = store.clone();
     let engine = |context: leasehold::engine::Context| async move {
         runtime_tx.send(context.runtime().clone()).unwrap();
         Ok(engine_store.engine(context))
@@ -479,7 +489,8 @@ async fn guard_reports_doubt_while_driver_thread_is_blocked() {
 #[tokio::test]
 async fn live_hold_renewed_by_claim_id_is_revoked_not_released() {
     let store = MemoryStore::new();
-    let (one, two) = (connect(&store).await, connect(&store).await);
+    let one = connect(&store).await;
+    let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
     let hold = two.detached_hold("a", guard.claim()).unwrap();
     assert!(hold.renew(Duration::from_secs(60)).await.unwrap().is_some());

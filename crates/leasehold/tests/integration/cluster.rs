@@ -106,7 +106,8 @@ async fn migrating_slot_renews_holds_and_delays_new_locks() {
     let client = Client::connect(&cluster.url()).await.unwrap();
     let ttl = Duration::from_secs(4);
     // The hash tag puts both locks in the same slot.
-    let (moving_slot, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
+    let moving_slot = slot("x");
+    let from = usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS;
     let to = (from + 1) % SHARDS;
     let held = client.mutex("{x}held").unwrap().ttl(ttl).acquire().await.unwrap();
     cluster.start_migration(moving_slot, from, to);
@@ -334,7 +335,8 @@ fn disconnect_clients(node: &RedisServer) {
 async fn tokens_rise_if_promoted_replica_first_rejects_writes() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    let (node, name) = (&cluster.nodes[0], cluster.name_on_shard(0, 1));
+    let node = &cluster.nodes[0];
+    let name = cluster.name_on_shard(0, 1);
     let first = acquire(&client, &name).await;
     let token = first.token().counter();
     first.release().await.unwrap();
@@ -389,7 +391,8 @@ async fn unreachable_announced_address_names_the_remedy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seed_node_without_cluster_state_is_ignored() {
-    let (cluster, lone_node) = (RedisCluster::start(0), RedisCluster::start_node());
+    let cluster = RedisCluster::start(0);
+    let lone_node = RedisCluster::start_node();
     for node in &cluster.nodes {
         node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "unknown-endpoint"]);
     }
@@ -405,7 +408,8 @@ async fn seed_node_without_cluster_state_is_ignored() {
 async fn migrating_durable_lock_does_not_block_others() {
     let cluster = RedisCluster::start(1);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    let (moving_slot, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
+    let moving_slot = slot("x");
+    let from = usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS;
     let durable = |name: String| {
         let lock = client.mutex(name).unwrap();
         lock.durable(Durability::Replicas(1))

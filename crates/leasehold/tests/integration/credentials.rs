@@ -18,9 +18,11 @@ async fn assert_survives_rotation(url: &str, rotate: impl FnOnce()) {
         let provider = move || Ok(Credentials::password(*password.lock().unwrap()));
         Client::builder().credentials(provider).connect(url).await.unwrap()
     };
-    let (holder, waiter) = (connect().await, connect().await);
+    let holder = connect().await;
+    let waiter = connect().await;
     let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(60));
-    let (guard, waiter_lock) = (lock(&holder).acquire().await.unwrap(), lock(&waiter));
+    let guard = lock(&holder).acquire().await.unwrap();
+    let waiter_lock = lock(&waiter);
     let waiting = tokio::spawn(async move { waiter_lock.acquire().await });
     let waiters = async || holder.inspect("a").await.map(|lock| lock.waiters.len());
     until("the waiter queues", async || waiters().await == Ok(1)).await;
@@ -135,8 +137,10 @@ async fn etcd_locks_survive_rotation() {
 #[tokio::test]
 async fn zookeeper_holder_keeps_node_access_after_rotation() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
-    let (proxy, password) = (Proxy::for_port(server.port()), Arc::new(Mutex::new("right")));
-    let (current, calls) = (Arc::clone(&password), Arc::new(Mutex::new(Vec::new())));
+    let proxy = Proxy::for_port(server.port());
+    let password = Arc::new(Mutex::new("right"));
+    let current = Arc::clone(&password);
+    let calls = Arc::new(Mutex::new(Vec::new()));
     let supplied = Arc::clone(&calls);
     let builder = Client::builder().credentials(move || {
         let password = *current.lock().unwrap();

@@ -142,7 +142,8 @@ async fn contend(client: Client, local_queue: bool, deadline: u64) -> Vec<Hold> 
         let guard = lock.acquire().await.unwrap();
         let start = clock::now();
         tokio::task::yield_now().await;
-        let (claim, token) = (guard.claim().to_string(), guard.token().as_u64());
+        let claim = guard.claim().to_string();
+        let token = guard.token().as_u64();
         guard.check(Duration::ZERO).unwrap();
         let end = clock::now();
         // An overloaded store may reply too late. The client then retries the release by itself.

@@ -44,11 +44,13 @@ async fn grant_waits_for_replication() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_primary_does_not_confirm_grant_of_old_one() {
-    let (old, (new, _replica)) = (RedisServer::start(), start_with_replica());
+    let old = RedisServer::start();
+    let (new, _replica) = start_with_replica();
     let proxy = Proxy::for_port(old.port());
     let client = Client::connect(&proxy.url()).await.unwrap();
     let shared = client.rw_lock("shared").unwrap();
-    let (mutex, semaphore) = (client.mutex("a").unwrap(), client.semaphore("b", 2).unwrap());
+    let mutex = client.mutex("a").unwrap();
+    let semaphore = client.semaphore("b", 2).unwrap();
 
     // Only the connection for confirmations is opened after this.
     proxy.redirect_to(new.port());

@@ -107,7 +107,8 @@ async fn expired_auth_token_is_renewed_silently() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_never_expires_lease_of_renewing_holder() {
     let server = EtcdServer::start();
-    let (holder, waiter) = (connect(&server).await, connect(&server).await);
+    let holder = connect(&server).await;
+    let waiter = connect(&server).await;
     let guard = acquire_short(&holder, "a").await;
     let waiting = tokio::spawn(async move { acquire_short(&waiter, "a").await.token() });
     let start = Instant::now();
@@ -214,7 +215,8 @@ async fn full_server_is_reported_and_still_releases() {
 
 #[tokio::test]
 async fn record_of_newer_version_is_not_modified() {
-    let (server, key) = (EtcdServer::start(), "leasehold/r/a\n");
+    let server = EtcdServer::start();
+    let key = "leasehold/r/a\n";
     let read = || server.ctl(&["get", "--print-value-only", key]).join("\n");
     scenarios::keep_newer_record(&server.url(), |text| drop(server.ctl(&["put", key, text])), read)
         .await;
@@ -259,7 +261,8 @@ async fn frozen_server_loses_hold_in_time_and_recovers() {
 
 #[tokio::test]
 async fn unresponsive_server_is_skipped() {
-    let (server, silent) = (EtcdServer::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let server = EtcdServer::start();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap();
     let client =
         Client::connect(&server.url().replace("//", &format!("//{silent},"))).await.unwrap();
@@ -286,7 +289,8 @@ fn leader_change_keeps_exclusion_and_leaks_no_lock() {
 #[tokio::test]
 async fn waiter_requests_do_not_pile_up_under_long_lease() {
     let server = EtcdServer::start();
-    let (one, two) = (connect(&server).await, connect(&server).await);
+    let one = connect(&server).await;
+    let two = connect(&server).await;
     let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
     let held = lock(&one).acquire().await.unwrap();
     let waiter = lock(&two);

@@ -154,11 +154,13 @@ fn two_clients_lose_no_increment_of_shared_file() {
         let file = folder.path().join("counter");
         std::fs::write(&file, "0").unwrap();
         let count = || {
-            let (url, file) = (url.clone(), file.clone());
+            let url = url.clone();
+            let file = file.clone();
             let duration = Duration::from_millis(200);
             tokio::task::spawn_blocking(move || counter::increment(&url, &file, duration).unwrap())
         };
-        let (first, second) = (count(), count());
+        let first = count();
+        let second = count();
         let total = first.await.unwrap() + second.await.unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("{total}\n"), "{url}");
     });

@@ -142,7 +142,8 @@ async fn check_fallback_and_return(database: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewed_hold_is_lost_before_other_store_is_used() {
     let pair = MemoryPair::new();
-    let (holder, contender) = (pair.connect().await, pair.connect().await);
+    let holder = pair.connect().await;
+    let contender = pair.connect().await;
     let ttl = ACCESS_TTL * 3 / 4;
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     tokio::time::sleep(ttl + ttl / 2).await;
@@ -158,7 +159,8 @@ async fn renewed_hold_is_lost_before_other_store_is_used() {
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn redis_out_of_memory_counts_as_down() {
-    let (redis, database) = (RedisServer::start(), PostgresServer::start());
+    let redis = RedisServer::start();
+    let database = PostgresServer::start();
     let client = connect(&redis.url(), &database.url()).await;
     next_token(&client).await;
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -172,7 +174,8 @@ async fn redis_out_of_memory_counts_as_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn shutdown_during_redis_outage_does_not_delay_fallback() {
-    let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
+    let mut redis = RedisServer::start();
+    let database = PostgresServer::start();
     let holder = connect_long_ttl(&redis.url(), &database.url()).await;
     let waiter = connect_long_ttl(&redis.url(), &database.url()).await;
     // The release is retried for one TTL, which is longer than the shutdown takes.
@@ -196,7 +199,8 @@ async fn shutdown_during_redis_outage_does_not_delay_fallback() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn idle_client_detects_redis_outage() {
-    let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
+    let mut redis = RedisServer::start();
+    let database = PostgresServer::start();
     let idle = connect_long_ttl(&redis.url(), &database.url()).await;
     assert!(is_from_first(next_token(&idle).await));
 
@@ -225,7 +229,8 @@ async fn access_lease_release_is_retried_after_database_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn short_lived_clients_do_not_flap_between_stores() {
-    let (redis, database) = (RedisServer::start(), PostgresServer::start());
+    let redis = RedisServer::start();
+    let database = PostgresServer::start();
     let proxy = Proxy::for_port(redis.port());
     proxy.reject_connections(true);
     let epoch = async |first: &str, first_store: &str| {
@@ -266,16 +271,19 @@ async fn locks_need_no_wait_after_last_possible_switch() {
 /// Switches between the stores until no epochs are left.
 async fn exhaust_switches(database: &MemoryStore) {
     let runtime = Runtime::with_thread("changes").unwrap();
-    let (info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
+    let info = ClientInfo::this_process(None);
+    let events = EventSender::new(|_| {});
     let engine =
         database.engine(Context { world: runtime.clone(), client: 1, about: info, events });
     let send = async |number: u64, operation: AccessOperation| {
-        let (first, history) = ("redis".into(), "".into());
+        let first = "redis".into();
+        let history = "".into();
         let request =
             AccessRequest { client: 1, number, first, wish: operation, span: TTL, history };
         engine.access(request, leasehold::Instant::FAR).await.unwrap()
     };
-    let (mut number, mut store) = (0, WhichStore::Second);
+    let mut number = 0;
+    let mut store = WhichStore::Second;
     while send(number + 1, AccessOperation::Join { store, either: false }).await.granted {
         number += 1;
         store = if number % 2 == 0 { WhichStore::Second } else { WhichStore::First };
@@ -287,11 +295,13 @@ async fn exhaust_switches(database: &MemoryStore) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn partitioned_client_fails_without_affecting_others() {
-    let (redis, database) = (RedisServer::start(), PostgresServer::start());
+    let redis = RedisServer::start();
+    let database = PostgresServer::start();
     let proxy = Proxy::for_port(redis.port());
     let connected = connect(&redis.url(), &database.url()).await;
     let cut_off = connect(&proxy.url(), &database.url()).await;
-    let (before, _) = (next_token(&connected).await, next_token(&cut_off).await);
+    let before = next_token(&connected).await;
+    next_token(&cut_off).await;
     proxy.reject_connections(true);
     proxy.reset_connections();
 
@@ -329,7 +339,8 @@ async fn database_outage_loses_holds_before_access_lease_expires() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn database_failover_waits_for_old_access_leases() {
-    let (redis, mut database) = (RedisServer::start(), PostgresServer::start());
+    let redis = RedisServer::start();
+    let mut database = PostgresServer::start();
     let client = connect(&redis.url(), &database.url()).await;
     let other = connect(&redis.url(), &database.url()).await;
     let guard = acquire(&client, "a").await;
@@ -356,7 +367,8 @@ async fn incompatible_stores_are_rejected() {
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         error.to_string()
     };
-    let (pair, redis) = (MemoryPair::new(), RedisServer::start());
+    let pair = MemoryPair::new();
+    let redis = RedisServer::start();
     let client = pair.connect().await;
     next_token(&client).await;
     let msg = rejection("memory:another", &pair.urls[1]).await;
@@ -408,7 +420,8 @@ impl Observer for UnprotectedCount {
 
 #[tokio::test]
 async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
-    let (pair, count) = (MemoryPair::new(), Arc::new(UnprotectedCount::default()));
+    let pair = MemoryPair::new();
+    let count = Arc::new(UnprotectedCount::default());
     let builder = Client::builder().fallback(Fallback::LocalUnsafe).observer(count.clone());
     let client = builder.connect(&pair.urls[0]).await.unwrap();
     next_token(&client).await;
@@ -423,7 +436,8 @@ async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn sentinel_and_cluster_locks_move_to_database() {
-    let (mut deployment, mut cluster) = (Deployment::start(0), RedisCluster::start(0));
+    let mut deployment = Deployment::start(0);
+    let mut cluster = RedisCluster::start(0);
     for (url, servers) in
         [(deployment.url(), &mut deployment.servers), (cluster.url(), &mut cluster.nodes)]
     {

@@ -141,7 +141,8 @@ fn block_every_thread(runtime: &Runtime) -> Sender<()> {
     let blocked = Arc::new(Mutex::new(blocked));
     let (entered_tx, entered_rx) = channel();
     for _ in 0..2 {
-        let (blocked, entered_tx) = (Arc::clone(&blocked), entered_tx.clone());
+        let blocked = Arc::clone(&blocked);
+        let entered_tx = entered_tx.clone();
         runtime.spawn(async move {
             entered_tx.send(()).unwrap();
             // The first thread waits until the sender is dropped, the second for the mutex.

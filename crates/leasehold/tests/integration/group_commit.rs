@@ -104,7 +104,8 @@ async fn overlapping_batches_exclude_each_other(database: &Database) {
     for is_reversed in [false, true, false] {
         let client = Client::connect(&database.url()).await.unwrap();
         for task in 0..16 {
-            let (client, grants) = (client.clone(), Arc::clone(&grants));
+            let client = client.clone();
+            let grants = Arc::clone(&grants);
             let number = if is_reversed { 15 - task } else { task };
             tasks.spawn(async move {
                 for round in 0..12 {

@@ -74,7 +74,8 @@ store_tests! {
 fn redlock_supports_only_exclusive_kinds() {
     let store = crate::support::redlock::open();
     runtime().block_on(async {
-        let (one, two) = (connect(&store).await, connect(&store).await);
+        let one = connect(&store).await;
+        let two = connect(&store).await;
         let errors = [one.semaphore("a", 2).unwrap_err(), one.rw_lock("a").unwrap_err()];
         assert!(errors.iter().all(|error| error.kind() == ErrorKind::Unsupported), "{errors:?}");
         let kinds = [Kind::Mutex, Kind::SemaphoreOfOne, Kind::SetOfOne, Kind::Leader];
@@ -131,7 +132,8 @@ async fn check_set_min_hold(one: &Client, two: &Client) {
 
 async fn check_semaphore(one: &Client, two: &Client) {
     let semaphore = |client: &Client| client.semaphore("s", 3).unwrap().ttl(TTL);
-    let (lock1, lock2) = (semaphore(one), semaphore(two));
+    let lock1 = semaphore(one);
+    let lock2 = semaphore(two);
     let two_permits = lock1.acquire_many(2).await.unwrap();
     let last = lock2.acquire().await.unwrap();
     assert!(lock1.try_acquire().await.unwrap().is_none());
@@ -157,7 +159,8 @@ async fn check_semaphore(one: &Client, two: &Client) {
 }
 
 async fn check_rw_lock(one: &Client, two: &Client) {
-    let (lock1, lock2) = (one.rw_lock("l").unwrap(), two.rw_lock("l").unwrap());
+    let lock1 = one.rw_lock("l").unwrap();
+    let lock2 = two.rw_lock("l").unwrap();
     let read = || lock1.read().ttl(TTL);
     let readers = [read().acquire().await.unwrap(), lock2.read().ttl(TTL).acquire().await.unwrap()];
     let write = lock2.write().ttl(TTL);
@@ -222,7 +225,8 @@ impl Kind {
     ];
 
     async fn acquire(self, client: &Client) -> Guard {
-        let (name, configure) = ("alone", |lock: Lock| lock.ttl(TTL));
+        let name = "alone";
+        let configure = |lock: Lock| lock.ttl(TTL);
         let lock = match self {
             Kind::Mutex => client.mutex(name).unwrap(),
             Kind::Writer => client.rw_lock(name).unwrap().write(),
@@ -244,7 +248,8 @@ async fn check_mutual_exclusion(clients: [&Client; 2], kinds: &[Kind]) {
     let is_held = Arc::new(AtomicBool::new(true));
     let mut holder = kinds[0].acquire(clients[0]).await;
     for (turn, kind) in kinds.iter().copied().enumerate().skip(1) {
-        let (client, held) = (clients[turn % 2].clone(), Arc::clone(&is_held));
+        let client = clients[turn % 2].clone();
+        let held = Arc::clone(&is_held);
         let waiting = tokio::spawn(async move {
             let guard = kind.acquire(&client).await;
             assert!(!held.swap(true, Ordering::SeqCst), "{kind:?} overlaps another holder");
@@ -269,11 +274,13 @@ fn reader_is_not_starved_by_mutexes_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
         for writers in [1, 3] {
-            let (name, stop) = (format!("l{writers}"), Arc::new(AtomicBool::new(false)));
+            let name = format!("l{writers}");
+            let stop = Arc::new(AtomicBool::new(false));
             let mut tasks = Vec::new();
             for _ in 0..writers {
                 let client = Client::connect(&server.url()).await.unwrap();
-                let (lock, stop) = (client.mutex(&name).unwrap().ttl(TTL), Arc::clone(&stop));
+                let lock = client.mutex(&name).unwrap().ttl(TTL);
+                let stop = Arc::clone(&stop);
                 tasks.push(tokio::spawn(async move {
                     while !stop.load(Ordering::SeqCst) {
                         let guard = lock.acquire().await.unwrap();
@@ -329,7 +336,9 @@ fn follower_sees_token_of_leader_that_waited_on_redis() {
     runtime().block_on(async {
         let election =
             async || Client::connect(&server.url()).await.unwrap().election("e").unwrap();
-        let (one, two, follower) = (election().await, election().await, election().await);
+        let one = election().await;
+        let two = election().await;
+        let follower = election().await;
         let first = one.campaign().await.unwrap();
         let mut leaders = follower.changes();
         assert!(leaders.next().await.unwrap().is_some());
@@ -366,7 +375,8 @@ fn run_cycles(url: &str) {
 
 /// Contends for the locks, each with its weight, and checks that at most `max_permits` are held.
 async fn cycle_locks(locks: Vec<(Lock, i64)>, max_permits: i64) {
-    let (held, turns) = (Arc::new(AtomicI64::new(0)), CYCLES.div_ceil(locks.len()));
+    let held = Arc::new(AtomicI64::new(0));
+    let turns = CYCLES.div_ceil(locks.len());
     let tasks = locks.into_iter().map(|(lock, permits)| {
         let held = Arc::clone(&held);
         tokio::spawn(async move {
@@ -471,7 +481,8 @@ async fn contend((lock, permits): (Lock, i64), deadline: u64) {
         // In this order, the hold lasted until `end`, even if the process is paused in between.
         let end = clock::now();
         if guard.check(Duration::ZERO).is_ok() {
-            let (claim, token) = (guard.claim(), guard.token());
+            let claim = guard.claim();
+            let token = guard.token();
             print_line(&format!("held {claim} {token} {start} {end} {permits} ."));
         }
         // After a loss there is nothing to release.
@@ -535,7 +546,8 @@ fn check_rw_fairness(url: &str) {
     let outputs: Vec<_> = workers.iter_mut().map(collect_holds).collect();
     let queues = runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
-        let (start, mut queues) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut queues = Vec::new();
         while start.elapsed() < test_duration() {
             let inspection = client.inspect("l").await.unwrap();
             let claims = inspection.holders.into_iter().chain(inspection.waiters);
@@ -553,7 +565,8 @@ fn check_rw_fairness(url: &str) {
     check_permits(&holds, WRITER);
     let by_claim: HashMap<ClaimId, &Hold> = holds.iter().map(|held| (held.claim, held)).collect();
     // On a busy machine, a claim whose heartbeat is late is skipped until its next one.
-    let (mut overtaken, mut pairs) = (0, 0);
+    let mut overtaken = 0;
+    let mut pairs = 0;
     for queue in queues {
         let queue: Vec<&Hold> =
             queue.iter().filter_map(|claim| by_claim.get(claim).copied()).collect();
@@ -568,7 +581,8 @@ fn check_rw_fairness(url: &str) {
 /// Eight processes share three permits while some of them are killed or paused for longer than a
 /// lease. Afterwards, all permits must be available.
 fn share_permits_under_faults(url: &str) {
-    let (start, mut outputs) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut outputs = Vec::new();
     let mut start_worker = || {
         let mut worker = spawn_worker("permits", url);
         outputs.push(collect_holds(&mut worker));

@@ -48,7 +48,8 @@ async fn manifest_grants_required_permissions() {
     ns.server.apply(&ns.name, include_str!("../../../../docs/stores/kubernetes.yml"));
     let url = ns.url_as(&ns.server.token_of(&ns.name, "leasehold"));
     scenarios::until("access is still denied", async || Client::connect(&url).await.is_ok()).await;
-    let (one, two) = (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
+    let one = Client::connect(&url).await.unwrap();
+    let two = Client::connect(&url).await.unwrap();
     let guard = acquire(&one, "a").await;
     let waiting = tokio::spawn(async move { acquire(&two, "a").await.release().await });
     scenarios::until("no waiter", async || one.list().await.unwrap()[0].waiters.len() == 1).await;
@@ -101,14 +102,16 @@ async fn foreign_lease_is_respected_and_taken_over_on_expiry() {
 
 #[tokio::test]
 async fn hash_like_name_warns_unless_lease_names_is_set() {
-    let (ns, name) = (Namespace::create(), "operator-0123456789abcdef");
+    let ns = Namespace::create();
+    let name = "operator-0123456789abcdef";
     let lease = serde_json::json!({
         "metadata": { "name": name },
         "spec": { "holderIdentity": "pod-7_uuid", "leaseDurationSeconds": 3600 },
     });
     ns.leases("POST", "", &lease.to_string());
     let connect_with = async |option: &str| Client::connect(&(ns.url() + option)).await.unwrap();
-    let (default, hashed) = (connect_with("").await, connect_with("&lease_names=hashed").await);
+    let default = connect_with("").await;
+    let hashed = connect_with("&lease_names=hashed").await;
     let literal = connect_with("&lease_names=literal").await;
 
     let _guard = default.mutex(name).unwrap().acquire().await.unwrap();
@@ -162,7 +165,8 @@ async fn waiter_on_foreign_lease_polls_rarely_and_is_notified() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_is_notified_immediately() {
     let ns = Namespace::create();
-    let (one, two) = (connect(&ns).await, connect(&ns).await);
+    let one = connect(&ns).await;
+    let two = connect(&ns).await;
     let fastest = fastest_hand_off(&one, &two, Duration::from_secs(30)).await;
     assert!(fastest < Duration::from_millis(500), "{fastest:?}");
 }
@@ -174,7 +178,8 @@ async fn notifications_resume_after_silently_dropped_connections() {
     let proxy = Proxy::for_port(ns.server.port());
     let proxy_url = ns.server.url_at(proxy.port(), "admin");
     let proxy_url = proxy_url.replace("//default", &format!("//{}", ns.name));
-    let (one, two) = (connect(&ns).await, Client::connect(&proxy_url).await.unwrap());
+    let one = connect(&ns).await;
+    let two = Client::connect(&proxy_url).await.unwrap();
     let ttl = Duration::from_secs(8);
     fastest_hand_off(&one, &two, ttl).await;
     proxy.forget_connections();
@@ -233,7 +238,8 @@ async fn foreign_lease_without_managed_fields_expires_when_watched() {
     ns.leases("POST", "", lease);
     let stripped = ns.leases("PATCH", "/a", r#"{"metadata":{"managedFields":[{}]}}"#);
     assert!(!stripped.contains("managedFields"), "{stripped}");
-    let (client, start) = (connect(&ns).await, Instant::now());
+    let client = connect(&ns).await;
+    let start = Instant::now();
 
     let _guard = acquire(&client, "a").await;
 
@@ -281,7 +287,8 @@ async fn lease_of_dead_holder_is_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_lease_is_reported_as_loss_and_tokens_rise() {
     let ns = Namespace::create();
-    let (early, late) = (connect(&ns).await, connect(&ns).await);
+    let early = connect(&ns).await;
+    let late = connect(&ns).await;
     let guard = acquire_short(&early, "a").await;
     ns.leases("DELETE", "/a", "");
     let next = acquire(&late, "a").await;

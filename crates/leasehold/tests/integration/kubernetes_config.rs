@@ -56,7 +56,8 @@ impl Fixture {
 
     /// Returns a user whose plugin runs `script`, and then prints `status`.
     fn plugin(&self, name: &str, script: &str, status: serde_json::Value) -> String {
-        let (file, credential) = (self.folder.join(name), serde_json::json!({ "status": status }));
+        let file = self.folder.join(name);
+        let credential = serde_json::json!({ "status": status });
         fs::write(&file, format!("{script}\ncat <<'END'\n{credential}\nEND\n")).unwrap();
         format!("exec: {{command: sh, args: [{}], provideClusterInfo: true}}", file.display())
     }
@@ -65,8 +66,8 @@ impl Fixture {
 /// Starts a proxy that tunnels every `CONNECT` to `port`, and reports each request.
 fn start_proxy(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (proxy_port, (requests_tx, requests)) =
-        (listener.local_addr().unwrap().port(), std::sync::mpsc::channel());
+    let proxy_port = listener.local_addr().unwrap().port();
+    let (requests_tx, requests) = std::sync::mpsc::channel();
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
@@ -74,7 +75,8 @@ fn start_proxy(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
             let _ = requests_tx.send(head.join("\n"));
             let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
             let _ = client.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
-            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            let mut from = server.try_clone().unwrap();
+            let mut to = client.try_clone().unwrap();
             thread::spawn(move || io::copy(&mut from, &mut to));
             thread::spawn(move || io::copy(&mut client, &mut server));
         }
@@ -130,8 +132,9 @@ async fn kubeconfig_works_like_kubectl_or_fails_with_remedy() {
     let aws_file = fixture.folder.join("aws");
     fs::write(&aws_file, "[default]\naws_access_key_id=k\naws_secret_access_key=s").unwrap();
     if cfg!(feature = "objects") {
-        let (port, aws_file, ca) =
-            (fixture.server.port(), aws_file.display(), fixture.folder.join("other.crt"));
+        let port = fixture.server.port();
+        let aws_file = aws_file.display();
+        let ca = fixture.folder.join("other.crt");
         let url =
             format!("s3://b?endpoint=127.0.0.1:{port}&credentials={aws_file}&ca={}", ca.display());
         let (kind, message) = open_error(&url).await;

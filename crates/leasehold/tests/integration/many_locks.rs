@@ -21,7 +21,8 @@ async fn assert_keeps_locks(database: &Database, url: &str, count: usize) {
     let guards = acquiring.join_all().await;
     // Keeps the new names of the tasks out of the gap that the transaction locks on MySQL.
     let _after_gap = client.mutex("gap:end").unwrap().acquire().await.unwrap();
-    let (start, mut tasks) = (Instant::now(), JoinSet::new());
+    let start = Instant::now();
+    let mut tasks = JoinSet::new();
     for task in 0..16 {
         tasks.spawn(cycle_until(client.clone(), task, start + MAX_LOAD_TIME));
     }
@@ -45,12 +46,14 @@ async fn assert_keeps_locks(database: &Database, url: &str, count: usize) {
 
 /// Acquires and releases a new lock each time. Returns the number of cycles, and the longest one.
 async fn cycle_until(client: Client, task: u32, end: Instant) -> (u32, Duration) {
-    let (mut cycles, mut slowest) = (0, Duration::ZERO);
+    let mut cycles = 0;
+    let mut slowest = Duration::ZERO;
     while Instant::now() < end {
-        let (start, lock) =
-            (Instant::now(), client.mutex(format!("order:{task}:{cycles}")).unwrap());
+        let start = Instant::now();
+        let lock = client.mutex(format!("order:{task}:{cycles}")).unwrap();
         lock.acquire().await.unwrap().release().await.unwrap();
-        (cycles, slowest) = (cycles + 1, slowest.max(start.elapsed()));
+        cycles = cycles + 1;
+        slowest = slowest.max(start.elapsed());
     }
     (cycles, slowest)
 }

@@ -227,8 +227,8 @@ async fn transient_error_does_not_fail_waiter() {
         let create = format!(
             "USE app; CREATE TRIGGER odd BEFORE INSERT ON leasehold_lock FOR EACH ROW {fault}"
         );
-        let (begin, end) =
-            (|| drop(server.query(&create)), || drop(server.query("DROP TRIGGER app.odd")));
+        let begin = || drop(server.query(&create));
+        let end = || drop(server.query("DROP TRIGGER app.odd"));
         scenarios::retry_unknown_error(&server.url("app"), text, begin, end).await;
     }
 }

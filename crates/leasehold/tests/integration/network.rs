@@ -69,7 +69,8 @@ fn assert_tcp_user_timeout(proxies: &[Proxy]) {
         // SAFETY: another test may close the descriptor, but it is only queried.
         let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
         let peer = || std::net::SocketAddr::try_from(getpeername(socket).ok()??).ok();
-        let (address, timeout) = (peer()?, sockopt::tcp_user_timeout(socket).ok()?);
+        let address = peer()?;
+        let timeout = sockopt::tcp_user_timeout(socket).ok()?;
         let is_to_proxy = proxies.iter().any(|proxy| proxy.port() == address.port());
         (is_to_proxy && peer() == Some(address)).then_some(timeout)
     });
@@ -109,7 +110,8 @@ fn hosts(proxies: &[Proxy]) -> String {
 async fn redis_survives_high_latency_and_outage() {
     let certificates = Certificates::new();
     let (_server, port) = tls::start_redis(&certificates);
-    let (proxies, ca) = ([Proxy::for_port(port)], certificates.path("ca.crt"));
+    let proxies = [Proxy::for_port(port)];
+    let ca = certificates.path("ca.crt");
     check_store(&format!("rediss://{}?ca={ca}", hosts(&proxies)), &proxies).await;
 }
 
@@ -125,7 +127,8 @@ async fn redlock_survives_high_latency_and_outage() {
 #[tokio::test]
 async fn postgres_survives_high_latency_and_outage() {
     let certificates = Certificates::new();
-    let (server, ca) = (tls::start_postgres(&certificates), certificates.path("ca.crt"));
+    let server = tls::start_postgres(&certificates);
+    let ca = certificates.path("ca.crt");
     let (proxies, hosts) = two_proxies(server.port());
     check_store(&format!("postgres+tls://postgres@{hosts}/postgres?ca={ca}"), &proxies).await;
 }
@@ -144,15 +147,18 @@ async fn mysql_survives_high_latency_and_outage() {
 
 #[tokio::test]
 async fn etcd_survives_high_latency_and_outage() {
-    let (certificates, mut server) = (Certificates::new(), EtcdServer::start());
+    let certificates = Certificates::new();
+    let mut server = EtcdServer::start();
     let port = server.serve_tls(&certificates.path("server.key"), &certificates.path("server.crt"));
-    let ((proxies, hosts), ca) = (two_proxies(port), certificates.path("ca.crt"));
+    let (proxies, hosts) = two_proxies(port);
+    let ca = certificates.path("ca.crt");
     check_store(&format!("etcd+tls://{hosts}?ca={ca}"), &proxies).await;
 }
 
 #[tokio::test]
 async fn zookeeper_survives_high_latency_and_outage() {
-    let (certificates, port) = (Certificates::new(), free_port());
+    let certificates = Certificates::new();
+    let port = free_port();
     let [pem, ca] = ["both.pem", "ca.crt"].map(|file| certificates.path(file));
     let read = |file| std::fs::read(certificates.path(file)).unwrap();
     std::fs::write(&pem, [read("server.key"), read("server.crt")].concat()).unwrap();

@@ -95,8 +95,8 @@ async fn throttled_waiters_stay_out_of_queue() {
     let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(3600)).acquire().await.unwrap();
     let mut tasks = Vec::new();
     for name in ["b", "c", "d"] {
-        let (client, mut rejection) =
-            (Client::connect(&bucket.url()).await.unwrap(), Some(status(429)));
+        let client = Client::connect(&bucket.url()).await.unwrap();
+        let mut rejection = Some(status(429));
         bucket.set_quirk(move |contents, request| {
             rejection
                 .take_if(|_| request.method == "PUT")
@@ -315,7 +315,8 @@ async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn deleted_object_is_reported_as_loss_and_tokens_rise() {
     let server = MinioServer::start();
-    let (first, second) = (connect(&server).await, connect(&server).await);
+    let first = connect(&server).await;
+    let second = connect(&server).await;
     let guard = acquire_short(&first, "a").await;
     server.delete("leasehold/a");
     let next = acquire(&second, "a").await;

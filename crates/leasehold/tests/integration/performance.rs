@@ -209,7 +209,8 @@ async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
 
 /// The time from the call of a release to the return of the waiter's acquire.
 async fn lock_hand_offs(url: &str, count: usize) -> Vec<u64> {
-    let (one, two) = (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
+    let one = Client::connect(url).await.unwrap();
+    let two = Client::connect(url).await.unwrap();
     let locks = [one.mutex("a").unwrap(), two.mutex("a").unwrap()];
     let mut held = locks[0].acquire().await.unwrap();
     let mut latencies = Vec::new();
@@ -244,12 +245,14 @@ fn hand_off_takes_at_most_10_times_as_long_as_blpop() {
     // is enough: a waiter that polls takes more than a hundred times as long. `cargo xtask bench`
     // measures the ratio itself.
     let passes = || {
-        let (mut baseline, mut measured) = (Vec::new(), Vec::new());
+        let mut baseline = Vec::new();
+        let mut measured = Vec::new();
         for _ in 0..4 {
             baseline.extend(runtime.block_on(blpop_hand_offs(&server, 50)));
             measured.extend(runtime.block_on(lock_hand_offs(&server.url(), 50)));
         }
-        let (baseline, measured) = (median(&mut baseline), median(&mut measured));
+        let baseline = median(&mut baseline);
+        let measured = median(&mut measured);
         println!("release to grant: {} µs, BLPOP {} µs", measured / 1_000, baseline / 1_000);
         measured as f64 / baseline as f64 <= 10.0
     };

@@ -46,8 +46,10 @@ async fn wait_until_empty(client: &Client) {
 #[tokio::test]
 async fn semaphore_limits_holders_within_and_across_clients() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
-    let (local, remote) = (one.semaphore("s", 3).unwrap(), two.semaphore("s", 3).unwrap());
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
+    let local = one.semaphore("s", 3).unwrap();
+    let remote = two.semaphore("s", 3).unwrap();
 
     let first = timeout(MAX_WAIT, local.acquire()).await.unwrap().unwrap();
     let _second = timeout(MAX_WAIT, local.acquire()).await.unwrap().unwrap();
@@ -82,8 +84,10 @@ async fn acquire_many_is_limited_by_capacity() {
 #[tokio::test]
 async fn readers_share_lock_and_queue_behind_writer() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
-    let (local, remote) = (one.rw_lock("a").unwrap(), two.rw_lock("a").unwrap());
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
+    let local = one.rw_lock("a").unwrap();
+    let remote = two.rw_lock("a").unwrap();
     let readers = [local.read().acquire().await.unwrap(), local.read().acquire().await.unwrap()];
     let remote_reader = remote.read().acquire().await.unwrap();
 
@@ -140,7 +144,8 @@ async fn downgraded_writer_remains_reader() {
 #[tokio::test]
 async fn upgrade_from_read_to_write_fails_immediately() {
     let client = new_client(&MemoryStore::new()).await;
-    let (lock, owner) = (client.rw_lock("a").unwrap(), Owner::new());
+    let lock = client.rw_lock("a").unwrap();
+    let owner = Owner::new();
     let reader = lock.read().owner(owner).acquire().await.unwrap();
 
     let write = lock.write().owner(owner);
@@ -161,7 +166,8 @@ async fn upgrade_from_read_to_write_fails_immediately() {
 #[tokio::test]
 async fn detached_hold_keeps_its_permits() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
     let lock = two.rw_lock("a").unwrap();
     let write = one.rw_lock("a").unwrap().write().acquire().await.unwrap();
     let writer = write.detach().await.unwrap();
@@ -259,7 +265,8 @@ async fn partial_holder_admits_others_after_shrink_and_regrow() {
 #[tokio::test]
 async fn lock_set_is_all_or_nothing() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
     let set = one.lock_all(["b", "a", "b"]).unwrap().with(|lock| lock.ttl(MAX_WAIT));
     let guard_b = two.mutex("b").unwrap().acquire().await.unwrap();
 
@@ -282,7 +289,8 @@ async fn lock_set_is_all_or_nothing() {
 #[tokio::test]
 async fn failed_lock_set_causes_no_min_hold_cooldown() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
     let set = one.lock_all(["a", "b"]).unwrap().with(|lock| lock.min_hold(MAX_WAIT * 10));
     let _guard_b = two.mutex("b").unwrap().acquire().await.unwrap();
     let lock_a = two.mutex("a").unwrap();
@@ -297,7 +305,8 @@ async fn failed_lock_set_causes_no_min_hold_cooldown() {
 #[tokio::test]
 async fn lock_set_cancels_work_and_releases_all_on_loss() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
     let set = one.lock_all(["a", "b"]).unwrap();
     let guard_b = two.mutex("b").unwrap().acquire().await.unwrap();
     let waiting = tokio::spawn({
@@ -383,7 +392,8 @@ async fn follower_sees_current_and_next_leader() {
 #[tokio::test]
 async fn leader_steps_down_when_work_completes() {
     let store = MemoryStore::new();
-    let (one, two) = (new_client(&store).await, new_client(&store).await);
+    let one = new_client(&store).await;
+    let two = new_client(&store).await;
     let work = async |term: Guard| term.token();
     let first_token = one.election("e").unwrap().run(work).await.unwrap();
     let term = timeout(MAX_WAIT, two.election("e").unwrap().campaign()).await.unwrap().unwrap();
@@ -395,7 +405,8 @@ async fn leader_steps_down_when_work_completes() {
 #[tokio::test]
 async fn follower_survives_outage_and_stops_on_shutdown() {
     let store = MemoryStore::new();
-    let (client, other) = (new_client(&store).await, new_client(&store).await);
+    let client = new_client(&store).await;
+    let other = new_client(&store).await;
     let mut leaders = client.election("e").unwrap().changes();
     assert!(leaders.next().await.unwrap().is_none());
     store.fail(Some(leasehold::Error::unavailable("the store is loading")));
@@ -447,7 +458,8 @@ impl Engine for CostlyEngine {
 
 #[tokio::test]
 async fn follower_polls_rarely_if_requests_cost_money() {
-    let (store, polls) = (MemoryStore::new(), Arc::new(AtomicUsize::new(0)));
+    let store = MemoryStore::new();
+    let polls = Arc::new(AtomicUsize::new(0));
     let costly = |context: Context| {
         let engine = CostlyEngine { inner: store.engine(context), polls: Arc::clone(&polls) };
         async move { Ok(Arc::new(engine) as Arc<dyn Engine>) }

@@ -128,8 +128,8 @@ fn proxy_without_options(server_port: u16) -> u16 {
             }
             let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
             server.write_all(&[&length[..], &startup].concat()).unwrap();
-            let (mut requests, mut replies) =
-                (client.try_clone().unwrap(), server.try_clone().unwrap());
+            let mut requests = client.try_clone().unwrap();
+            let mut replies = server.try_clone().unwrap();
             thread::spawn(move || io::copy(&mut requests, &mut server));
             thread::spawn(move || io::copy(&mut replies, &mut client));
         }
@@ -306,7 +306,8 @@ fn is_used(server: &PostgresServer) -> bool {
 
 #[tokio::test]
 async fn clients_use_most_recently_promoted_primary() {
-    let (old, mut new) = (PostgresServer::start(), PostgresServer::start());
+    let old = PostgresServer::start();
+    let mut new = PostgresServer::start();
     let url = two_host_url(&old, &new);
     for _ in 0..5 {
         Client::connect(&url).await.unwrap();
@@ -321,7 +322,8 @@ async fn clients_use_most_recently_promoted_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_disconnects_from_demoted_server() {
-    let (first, second) = (PostgresServer::start(), PostgresServer::start());
+    let first = PostgresServer::start();
+    let second = PostgresServer::start();
     let client = Client::connect(&two_host_url(&first, &second)).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     first.query("ALTER SYSTEM SET default_transaction_read_only = on");
@@ -354,7 +356,8 @@ async fn unknown_error_code_is_retried() {
                    $$BEGIN RAISE EXCEPTION 'odd' USING ERRCODE = '25P04'; END$$;
                  CREATE TRIGGER odd BEFORE INSERT OR UPDATE ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION odd()";
     let query = |sql: &str| drop(server.query(sql));
-    let (begin, end) = (|| query(create_sql), || query("DROP FUNCTION odd CASCADE"));
+    let begin = || query(create_sql);
+    let end = || query("DROP FUNCTION odd CASCADE");
     scenarios::retry_unknown_error(&server.url(), "25P04", begin, end).await;
 }
 

@@ -83,7 +83,8 @@ async fn zookeeper_client_uses_at_most_three_connections() {
 async fn check_round_trips(url: &str, trip_count: impl Fn() -> u64) {
     let lock = Client::connect(url).await.unwrap().mutex("a").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();
-    let (before, cycles) = (trip_count(), 100);
+    let before = trip_count();
+    let cycles = 100;
     for _ in 0..cycles {
         lock.acquire().await.unwrap().release().await.unwrap();
     }
@@ -94,11 +95,12 @@ async fn check_round_trips(url: &str, trip_count: impl Fn() -> u64) {
 
 /// Returns the round trips per second while 32 claims wait for a held lock.
 async fn idle_request_rate(url: &str, proxy_url: &str, trip_count: impl Fn() -> u64) -> f64 {
-    let (holder, client) =
-        (Client::connect(url).await.unwrap(), Client::connect(proxy_url).await.unwrap());
+    let holder = Client::connect(url).await.unwrap();
+    let client = Client::connect(proxy_url).await.unwrap();
     let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
     let _waiting = spawn_waiters(&client, "a", 32).await;
-    let (start, before) = (clock::now(), trip_count());
+    let start = clock::now();
+    let before = trip_count();
     tokio::time::sleep(Duration::from_secs(6)).await;
     (trip_count() - before) as f64 * 1e9 / (clock::now() - start) as f64
 }
@@ -132,7 +134,8 @@ async fn mysql_client_sends_few_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_client_sends_few_requests() {
     let server = EtcdServer::start();
-    let (url, trip_count) = (server.url(), || server.request_count());
+    let url = server.url();
+    let trip_count = || server.request_count();
 
     check_round_trips(&url, trip_count).await;
     let rate = idle_request_rate(&url, &url, trip_count).await;

@@ -55,7 +55,8 @@ async fn hand_off_works_with_any_name_and_prefix() {
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url =
             format!("{}?prefix={}", server.url(), prefix.replace('{', "%7B").replace('}', "%7D"));
-        let (one, mut other) = (Client::open(&url).await, Client::open(&url).await);
+        let one = Client::open(&url).await;
+        let mut other = Client::open(&url).await;
         for name in
             ["order:123:pay", "{a}b", "b{a}", "a}", "1}", "{leasehold:a}", "a{}b{c}", "ключ"]
         {
@@ -75,8 +76,8 @@ async fn hand_off_works_with_any_name_and_prefix() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hand_off_takes_two_requests_after_first_contention() {
     let server = RedisServer::start();
-    let (mut one, mut other) =
-        (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let mut one = Client::open(&server.url()).await;
+    let mut other = Client::open(&server.url()).await;
     let (mut holder, _) = one.hold("r").await;
     // Each client encounters contention once.
     let (mut waiter, _) = other.enqueue("r").await;
@@ -86,7 +87,8 @@ async fn hand_off_takes_two_requests_after_first_contention() {
     for _ in 0..50 {
         one.release("r", holder).await.unwrap();
         other.recv_grant(waiter).await;
-        (holder, waiter) = (waiter, one.new_id());
+        holder = waiter;
+        waiter = one.new_id();
         assert!(matches!(one.claim("r", waiter, 1, true).await.unwrap(), ClaimReply::Queued(_)));
         std::mem::swap(&mut one, &mut other);
     }
@@ -103,8 +105,8 @@ async fn hand_off_takes_two_requests_after_first_contention() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pushed_grant_has_latest_request_number_and_higher_token() {
     let server = RedisServer::start();
-    let (first, mut second) =
-        (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let first = Client::open(&server.url()).await;
+    let mut second = Client::open(&server.url()).await;
     let (holder, token) = first.hold("r").await;
     let (waiter, req_no) = second.enqueue("r").await;
     assert!(matches!(
@@ -151,12 +153,14 @@ async fn waiter_polls_foreign_holder_between_heartbeats() {
         calls.map_or(0, |rest| rest.split(',').next().unwrap().parse::<u128>().unwrap())
     };
 
-    let (started, lock) = (std::time::Instant::now(), client.mutex("r").unwrap());
+    let started = std::time::Instant::now();
+    let lock = client.mutex("r").unwrap();
     let waiter = tokio::spawn(async move { lock.acquire().await });
     while script_calls() < 20 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let (calls, waited) = (script_calls(), started.elapsed());
+    let calls = script_calls();
+    let waited = started.elapsed();
     server.query::<()>(&["DEL", "leasehold:r"]);
 
     // Heartbeats alone would need more than 30 s for these calls.
@@ -201,7 +205,8 @@ async fn foreign_value_that_resembles_claim_id_is_not_modified() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     let server = RedisServer::start();
-    let (client, other) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let client = Client::open(&server.url()).await;
+    let other = Client::open(&server.url()).await;
     let contended_claim = async |resource: &str| {
         // After contention on this lock, the client's next claim uses the script immediately.
         let (queued, _) = client.enqueue(resource).await;
@@ -324,7 +329,8 @@ async fn documented_acl_is_sufficient() {
     // In Redis 6.2, a new user has all channels.
     add_user(&server, "app", &format!("resetchannels {rules}"));
     let url = format!("redis://app:secret@127.0.0.1:{}", server.port());
-    let (first, mut second) = (Client::open(&url).await, Client::open(&url).await);
+    let first = Client::open(&url).await;
+    let mut second = Client::open(&url).await;
     assert!(second.engine.capabilities().push);
     let (holder, _) = first.hold("r").await;
     let (waiter, _) = second.enqueue("r").await;
@@ -343,7 +349,8 @@ async fn acl_without_pubsub_falls_back_to_polling() {
         }
         add_user(&server, user, &format!("~* &* +@all {rules}"));
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
-        let (first, second) = (Client::open(&url).await, Client::open(&url).await);
+        let first = Client::open(&url).await;
+        let second = Client::open(&url).await;
         assert_eq!(second.engine.capabilities().push, user == "nopub");
         let (holder, _) = first.hold("r").await;
         let (waiter, req_no) = second.enqueue("r").await;
@@ -429,7 +436,8 @@ async fn supplied_connection_is_not_written_by_caller_tasks() {
     let options = RedisOptions::new().existing_connections(connect);
     let client = Arc::new(Client::open_with("redis://ignored", options).await.unwrap());
     let callers = (1..=20).map(|serial| {
-        let (client, tasks) = (Arc::clone(&client), Arc::clone(&tasks));
+        let client = Arc::clone(&client);
+        let tasks = Arc::clone(&tasks);
         tokio::spawn(async move {
             client.hold(&format!("r{serial}")).await;
             tasks.lock().unwrap().insert(try_id());
@@ -438,7 +446,8 @@ async fn supplied_connection_is_not_written_by_caller_tasks() {
     for caller in callers {
         caller.await.unwrap();
     }
-    let (tasks, writers) = (tasks.lock().unwrap(), writers.lock().unwrap());
+    let tasks = tasks.lock().unwrap();
+    let writers = writers.lock().unwrap();
     assert!(!writers.is_empty() && tasks.is_disjoint(&writers), "{tasks:?} {writers:?}");
 }
 
@@ -531,7 +540,8 @@ async fn locks_work_over_unix_socket() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_detached_holds_stay_listed_after_close() {
     let server = RedisServer::start();
-    let (first, second) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let first = Client::open(&server.url()).await;
+    let second = Client::open(&server.url()).await;
     let names = async || {
         let locks = second.engine.list(second.deadline(Duration::from_secs(10))).await.unwrap();
         locks
@@ -568,7 +578,8 @@ async fn only_detached_holds_stay_listed_after_close() {
 async fn min_hold_cooldown_stays_listed_after_shutdown() {
     let server = RedisServer::start();
     let connect = async || leasehold::Client::connect(&server.url()).await.unwrap();
-    let (first, second) = (connect().await, connect().await);
+    let first = connect().await;
+    let second = connect().await;
     let guard =
         first.mutex("nightly").unwrap().min_hold(Duration::from_secs(300)).acquire().await.unwrap();
 

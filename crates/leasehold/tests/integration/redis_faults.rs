@@ -83,7 +83,8 @@ async fn calls_fail_fast_during_outage_and_client_reconnects() {
     client.hold("held").await;
     proxy.reject_connections(true);
     proxy.reset_connections();
-    let (claim, deadline) = (client.new_id(), client.deadline(TIMEOUT));
+    let claim = client.new_id();
+    let deadline = client.deadline(TIMEOUT);
     let error = loop {
         let error = client.renew("r", claim).await.unwrap_err();
         if !error.outcome_unknown() {
@@ -165,8 +166,8 @@ async fn flushed_scripts_are_resent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pushed_grant_with_token_below_floor_is_not_accepted() {
     let server = RedisServer::start();
-    let (first, mut second) =
-        (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let first = Client::open(&server.url()).await;
+    let mut second = Client::open(&server.url()).await;
     let (holder, old_token) = first.hold("r").await;
     let (waiter, req_no) = second.enqueue("r").await;
     server.query::<()>(&["SET", COUNTER_KEY, "5"]);
@@ -207,8 +208,8 @@ async fn nothing_is_granted_while_store_clock_is_behind_tokens() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
     let server = RedisServer::start_with(&["--maxmemory-policy", "noeviction"]);
-    let (first, mut second) =
-        (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let first = Client::open(&server.url()).await;
+    let mut second = Client::open(&server.url()).await;
     let (holder, old_token) = first.hold("r").await;
     let (waiter, _) = second.enqueue("r").await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -272,7 +273,8 @@ async fn connect_to_frozen_server_times_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn host_name_is_resolved_again_after_failover() {
-    let (old, new) = (RedisServer::start(), RedisServer::start());
+    let old = RedisServer::start();
+    let new = RedisServer::start();
     let proxy = Proxy::for_port(old.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("a").unwrap();

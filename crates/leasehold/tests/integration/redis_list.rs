@@ -44,7 +44,9 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
     };
     wait_until_listed().await;
     // A reconnect, as on a busy machine, rewrites the whole registry. An extension never does.
-    let (start, mut previous, mut extensions) = (Instant::now(), hset_calls(&server), 0);
+    let start = Instant::now();
+    let mut previous = hset_calls(&server);
+    let mut extensions = 0;
     while extensions < 3 {
         assert!(start.elapsed() < Duration::from_secs(120), "no three small writes in a row");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -98,7 +100,8 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
 fn registry_expires_with_its_longest_ttl() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
-    let (short, long) = (Duration::from_millis(400), Duration::from_secs(3600));
+    let short = Duration::from_millis(400);
+    let long = Duration::from_secs(3600);
     let hold = |client, ttl| Detach {
         claim: ClaimId::new(client, 7),
         life: ttl,
@@ -145,7 +148,8 @@ async fn registry_drops_only_expired_cooldowns_and_detached_holds() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     let other = leasehold::Client::connect(&server.url()).await.unwrap();
-    let (short, long) = (Duration::from_secs(2), Duration::from_secs(600));
+    let short = Duration::from_secs(2);
+    let long = Duration::from_secs(600);
     let held = client.mutex("held").unwrap().ttl(long).acquire().await.unwrap();
     for lock in [client.mutex("renewed:1"), client.semaphore("renewed:2", 2)] {
         let detached = lock.unwrap().ttl(short).acquire().await.unwrap().detach().await.unwrap();
@@ -198,7 +202,9 @@ async fn a_client_of_an_earlier_version_has_no_report() {
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let info = r#"{"host":"h","pid":1,"program":"earlier"}"#;
     let old_client = ClientRegistry { client: 7, life: Duration::from_secs(600), about: info };
-    let (claim, age, state) = (ClaimId::new(7, 1), Duration::ZERO, HoldState::Held);
+    let claim = ClaimId::new(7, 1);
+    let age = Duration::ZERO;
+    let state = HoldState::Held;
     let hold = Change { claim, age, state, token: None, resource: name("hot") };
     call_script(&server, &registry(&space, old_client, &[], &[hold]));
     let client = leasehold::Client::connect(&server.url()).await.unwrap();

@@ -216,7 +216,8 @@ async fn claim_revoked_before_incr_is_not_granted_without_pubsub() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flush_is_reported_as_loss_and_stale_release_is_harmless() {
     let server = RedisServer::start();
-    let (one, two) = (connect(&server.url()).await, connect(&server.url()).await);
+    let one = connect(&server.url()).await;
+    let two = connect(&server.url()).await;
     let guard = lock(&one).acquire().await.unwrap();
     let waiting = spawn_waiter(&two).await;
     server.query::<()>(&["FLUSHALL"]);
@@ -285,7 +286,8 @@ async fn demoted_server_loses_hold_in_time_and_is_waited_for() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_memory_keeps_holds_and_rejects_new_ones_until_freed() {
     let server = RedisServer::start_with(&["--maxmemory-policy", "noeviction"]);
-    let (one, two) = (connect(&server.url()).await, connect(&server.url()).await);
+    let one = connect(&server.url()).await;
+    let two = connect(&server.url()).await;
     let guard = lock(&one).acquire().await.unwrap();
     let waiting = spawn_waiter(&two).await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -308,7 +310,8 @@ async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
     for (user, rule) in users {
         server.query::<()>(&["ACL", "SETUSER", user, "on", ">secret", "~*", "&*", "+@all", rule]);
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
-        let (one, two) = (connect(&url).await, connect(&url).await);
+        let one = connect(&url).await;
+        let two = connect(&url).await;
         let guard = lock(&one).acquire().await.unwrap();
         let waiting = spawn_waiter(&two).await;
         guard.release().await.unwrap();
@@ -336,7 +339,8 @@ async fn foreign_key_without_expiry_is_polled_at_bounded_rate() {
     server.query::<()>(&["SET", "leasehold:a", "somebody else", "NX"]);
     let client = connect(&server.url()).await;
     let waiting = spawn_waiter(&client).await;
-    let (start, before) = (Instant::now(), request_count(&server));
+    let start = Instant::now();
+    let before = request_count(&server);
     sleep(Duration::from_secs(4)).await;
     let sent = request_count(&server) - before;
     // A poll per 0.1 s, a heartbeat per 0.8 to 1 s, a registry write per second, and rounding.
@@ -387,8 +391,8 @@ fn proxy_without_hello(server_port: u16, rejection: &'static str) -> u16 {
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
-            let (mut from_server, mut to_client) =
-                (server.try_clone().unwrap(), client.try_clone().unwrap());
+            let mut from_server = server.try_clone().unwrap();
+            let mut to_client = client.try_clone().unwrap();
             thread::spawn(move || std::io::copy(&mut from_server, &mut to_client));
             thread::spawn(move || reject_hello(client, server, rejection));
         }
@@ -425,7 +429,8 @@ async fn any_hello_rejection_falls_back_to_polling() {
     ];
     for rejection in rejections {
         let url = format!("redis://127.0.0.1:{}", proxy_without_hello(server.port(), rejection));
-        let (one, two) = (connect(&url).await, connect(&url).await);
+        let one = connect(&url).await;
+        let two = connect(&url).await;
         let guard = lock(&one).acquire().await.unwrap();
         let waiting = spawn_waiter(&two).await;
         guard.release().await.unwrap();

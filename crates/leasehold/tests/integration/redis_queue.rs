@@ -50,7 +50,8 @@ async fn dead_queue_entries_are_skipped_in_bounded_steps() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overtaking_holder_hands_off_after_waiter_heartbeat() {
     let server = RedisServer::start();
-    let (client, newcomer) = (Client::open(&server.url()).await, Client::open(&server.url()).await);
+    let client = Client::open(&server.url()).await;
+    let newcomer = Client::open(&server.url()).await;
     client.hold("r").await;
     let (waiter, _) = client.enqueue("r").await;
     // Simulates an expired lease. The new client uses native commands, which ignore the queue.
@@ -146,7 +147,8 @@ async fn waiters_keep_order_after_pause_longer_than_entry_ttl() {
     let entry_ttl = std::time::Duration::from_millis(200);
     let send_claim = async |claim, req_no| {
         let mut request = client.claim_req("r", claim, req_no, true);
-        (request.terms.place_life, request.terms.place_margin) = (entry_ttl, entry_ttl / 3);
+        request.terms.place_life = entry_ttl;
+        request.terms.place_margin = entry_ttl / 3;
         assert!(matches!(client.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
     };
     let waiters = [(); 6].map(|()| client.new_id());
@@ -190,7 +192,8 @@ async fn waiters_rejoin_evicted_queue() {
         let server = RedisServer::start();
         let mut client = Client::open(&server.url()).await;
         let (holder, _) = client.hold("r").await;
-        let ((first, req_no), (second, _)) = (client.enqueue("r").await, client.enqueue("r").await);
+        let (first, req_no) = client.enqueue("r").await;
+        let (second, _) = client.enqueue("r").await;
         server.query::<()>(&["DEL", &lost_key]);
         for claim in [second, first] {
             assert!(matches!(
@@ -209,7 +212,8 @@ async fn waiters_rejoin_evicted_queue() {
 
 /// Queues a claim whose entry has `remaining` µs left, and needs `margin` µs to be granted.
 fn enqueue(server: &RedisServer, serial: u64, remaining: u64, margin: u64) {
-    let (id, expiry) = (ClaimId::new(1, serial).to_string(), now_us(server) + remaining);
+    let id = ClaimId::new(1, serial).to_string();
+    let expiry = now_us(server) + remaining;
     server.query::<u64>(&["RPUSH", &queue_key(), &id]);
     server.query::<u64>(&["HSET", &places_key(), &id, &format!("1 {expiry} {margin} 0 0")]);
 }

@@ -65,7 +65,8 @@ fn guard_dropped_just_before_exit_frees_lock() {
 #[test]
 fn waiter_keeps_position_while_connecting_runtime_is_idle() {
     let server = RedisServer::start();
-    let (idle, active) = (new_runtime(), new_runtime());
+    let idle = new_runtime();
+    let active = new_runtime();
     let client = idle.block_on(Client::connect(&server.url())).unwrap();
     let contender = active.block_on(Client::connect(&server.url())).unwrap();
     let heartbeat = Duration::from_secs(1);

@@ -30,7 +30,8 @@ async fn assert_hand_offs(url: &str, name: &str) {
         let locks = clients.each_ref().map(|client| kind(client, name).policy(policy));
         let mut holder = locks[0].try_acquire().await.unwrap().unwrap();
         for next in [&locks[1], &locks[0]] {
-            let (next, token) = (next.clone(), holder.token());
+            let next = next.clone();
+            let token = holder.token();
             let waiter = tokio::spawn(async move { next.acquire().await });
             let queued = async {
                 while clients[0].inspect(name).await.unwrap().waiters.is_empty() {

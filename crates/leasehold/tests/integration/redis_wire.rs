@@ -84,7 +84,8 @@ fn claim_call(claim_id: ClaimId) -> Call {
 #[test]
 fn next_holder_is_notified_before_releaser_gets_reply() {
     let server = RedisServer::start();
-    let (mut releaser, mut next) = (RawClient::connect(&server, 1), RawClient::connect(&server, 2));
+    let mut releaser = RawClient::connect(&server, 1);
+    let mut next = RawClient::connect(&server, 2);
     releaser.call(&claim_call(releaser.claim(1)));
     releaser.read_until("*3");
     next.call(&claim_call(next.claim(1)));
@@ -135,10 +136,8 @@ fn next_releaser(monitor: &mut impl BufRead, key: &str) -> String {
 async fn former_waiter_releases_on_subscribed_connection() {
     let server = RedisServer::start();
     let url = server.url();
-    let (one, other) = (
-        leasehold::Client::connect(&url).await.unwrap(),
-        leasehold::Client::connect(&url).await.unwrap(),
-    );
+    let one = leasehold::Client::connect(&url).await.unwrap();
+    let other = leasehold::Client::connect(&url).await.unwrap();
     let mut monitor = TcpStream::connect(("127.0.0.1", server.port())).unwrap();
     monitor.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     monitor.write_all(b"MONITOR\r\n").unwrap();
@@ -149,7 +148,8 @@ async fn former_waiter_releases_on_subscribed_connection() {
     for round in 0..20 {
         // The first time that a client finds a lock held, it sends two requests.
         let resource = format!("met for the first time {round}");
-        let (key, queue) = (space().lock(&name(&resource)), space().keys(&name(&resource)).queue);
+        let key = space().lock(&name(&resource));
+        let queue = space().keys(&name(&resource)).queue;
         let held = one.mutex(&*resource).unwrap().acquire().await.unwrap();
         let waiter = other.mutex(&*resource).unwrap();
         let waiting = tokio::spawn(async move { waiter.acquire().await });
@@ -180,7 +180,8 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
         let url =
             format!("{}?prefix={}", server.url(), prefix.replace('{', "%7B").replace('}', "%7D"));
         let space = Space::new(prefix).unwrap();
-        let (one, mut other) = (Client::open(&url).await, Client::open(&url).await);
+        let one = Client::open(&url).await;
+        let mut other = Client::open(&url).await;
         for resource in ["order:123:pay", "{a}b", "b{a}", "a}", "{leasehold:a}", "a{}b{c}", "ключ"]
         {
             let case = format!("{prefix:?} and {resource:?}");

@@ -50,8 +50,10 @@ async fn connect_error(url: &str) -> Error {
 #[tokio::test]
 async fn lock_excludes_contender_until_released() {
     let servers = Servers::start(3);
-    let (one, two) = (connect_default(&servers).await, connect_default(&servers).await);
-    let (one, two) = (one.mutex("a").unwrap(), two.mutex("a").unwrap());
+    let one = connect_default(&servers).await;
+    let two = connect_default(&servers).await;
+    let one = one.mutex("a").unwrap();
+    let two = two.mutex("a").unwrap();
 
     let guard = one.try_acquire().await.unwrap().expect("the lock is free");
     assert!(two.try_acquire().await.unwrap().is_none());
@@ -108,7 +110,8 @@ async fn killed_or_frozen_minority_has_no_effect() {
 async fn waiter_is_granted_if_any_one_server_cannot_write() {
     for full_server in 0..3 {
         let servers = Servers::start(3);
-        let (one, two) = (connect_default(&servers).await, connect_default(&servers).await);
+        let one = connect_default(&servers).await;
+        let two = connect_default(&servers).await;
         let holder = one.mutex("a").unwrap().acquire().await.unwrap();
         servers.0[full_server].query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
         let waiter = two.mutex("a").unwrap();
@@ -129,7 +132,8 @@ fn queue_server(servers: &Servers, name: &str) -> Option<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_is_notified_if_queue_server_does_not_vote() {
     let mut servers = Servers::start(3);
-    let (one, two) = (connect_default(&servers).await, connect_default(&servers).await);
+    let one = connect_default(&servers).await;
+    let two = connect_default(&servers).await;
     servers.0[0].kill();
     servers.0[0].restart();
     let mut hand_offs = Vec::new();
@@ -374,7 +378,8 @@ async fn uncontended_cycle_takes_two_requests_per_server() {
     };
     // The client's registry is written in the background, at most once per second.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    let (before, start) = (script_calls(), Instant::now());
+    let before = script_calls();
+    let start = Instant::now();
     for _ in 0..100 {
         lock.acquire().await.unwrap().release().await.unwrap();
     }

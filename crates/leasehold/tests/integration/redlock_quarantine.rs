@@ -14,7 +14,8 @@ async fn restart_without_quarantine_allows_two_holders() {
     let servers = Servers::start(3);
     let url = servers.url("");
     let lock = async || Client::connect(&url).await.unwrap().mutex("a").unwrap().ttl(TTL);
-    let (first, second) = (lock().await, lock().await);
+    let first = lock().await;
+    let second = lock().await;
     let guard = first.acquire().await.unwrap();
     until("a server has not voted", async || {
         servers.0.iter().all(|server| server.query::<bool>(&["EXISTS", "leasehold:a"]))

@@ -40,8 +40,8 @@ async fn mixed_lock_set_supports_labels_and_cooldowns() {
 #[tokio::test]
 async fn detached_holds_are_resumed_and_released() {
     let (_folder, url) = temp_sqlite_url();
-    let (first, second) =
-        (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
+    let first = Client::connect(&url).await.unwrap();
+    let second = Client::connect(&url).await.unwrap();
     let detach = async || {
         first.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap().detach().await.unwrap()
     };

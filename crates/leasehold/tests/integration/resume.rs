@@ -9,8 +9,8 @@ const TTL: Duration = Duration::from_secs(600);
 /// Returns the guard of one client, and its hold as another client sees it.
 async fn hold_lock(store: &str) -> (Guard, Client, DetachedHold) {
     let url = format!("memory:{store}");
-    let (owner, other) =
-        (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
+    let owner = Client::connect(&url).await.unwrap();
+    let other = Client::connect(&url).await.unwrap();
     let guard = owner.mutex("a").unwrap().acquire().await.unwrap();
     let hold = other.detached_hold("a", guard.claim()).unwrap();
     (guard, other, hold)

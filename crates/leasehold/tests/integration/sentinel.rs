@@ -28,10 +28,8 @@ async fn await_failover(deployment: Deployment, old_port: u16) -> Deployment {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_and_waiter_survive_sentinel_failover() {
     let mut deployment = Deployment::start(2);
-    let (one, other) = (
-        Client::connect(&deployment.url()).await.unwrap(),
-        Client::connect(&deployment.url()).await.unwrap(),
-    );
+    let one = Client::connect(&deployment.url()).await.unwrap();
+    let other = Client::connect(&deployment.url()).await.unwrap();
     let held = one.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
     let lock = other.mutex("a").unwrap().ttl(TTL);
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
@@ -42,7 +40,8 @@ async fn holder_and_waiter_survive_sentinel_failover() {
     // The replicas have the lock.
     assert_eq!(deployment.server(old_port).query::<u32>(&["WAIT", "2", "5000"]), 2);
     deployment.server(old_port).kill();
-    let (deployment, switched_at) = (await_failover(deployment, old_port).await, Instant::now());
+    let deployment = await_failover(deployment, old_port).await;
+    let switched_at = Instant::now();
     assert!(!waiter.is_finished(), "the lock stays held");
     while one.inspect("a").await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -117,7 +117,8 @@ async fn redis_self_signed_cert_for_other_host_needs_opt_out() {
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other -keyout server.key -out server.crt && cp server.crt ca.crt",
     );
     let (_server, port) = start_redis(&certificates);
-    let (url, ca) = (format!("rediss://127.0.0.1:{port}/0"), certificates.path("ca.crt"));
+    let url = format!("rediss://127.0.0.1:{port}/0");
+    let ca = certificates.path("ca.crt");
 
     for suffix in [
         "?ssl_cert_reqs=none",
@@ -229,7 +230,8 @@ pub fn start_postgres(certificates: &Certificates) -> PostgresServer {
 #[tokio::test]
 async fn postgres_verifies_tls_server() {
     let certificates = Certificates::new();
-    let (server, ca) = (start_postgres(&certificates), certificates.path("ca.crt"));
+    let server = start_postgres(&certificates);
+    let ca = certificates.path("ca.crt");
     let url = format!("postgres+tls://postgres@localhost:{}/postgres?ca={ca}", server.port());
     check_verification(&url).await;
 
@@ -246,7 +248,8 @@ async fn postgres_verifies_tls_server() {
 #[tokio::test]
 async fn postgres_supports_tls_modes_of_psql() {
     let certificates = Certificates::new();
-    let (server, ca) = (start_postgres(&certificates), certificates.path("ca.crt"));
+    let server = start_postgres(&certificates);
+    let ca = certificates.path("ca.crt");
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
     server.require_password("app");
     let url = |host: &str, options: &str| {
@@ -284,7 +287,8 @@ async fn postgres_accepts_certificates_from_its_manual() {
         && openssl x509 -req -in server.csr -days 2 -CA root.crt -CAkey root.key -CAcreateserial -out server.crt";
     for (script, root) in [(self_signed, "server.crt"), (ca_signed, "root.crt")] {
         let certificates = Certificates::from_script(script);
-        let (server, ca) = (start_postgres(&certificates), certificates.path(root));
+        let server = start_postgres(&certificates);
+        let ca = certificates.path(root);
         let addr = format!("localhost:{}/postgres", server.port());
         let url = format!("postgres+tls://postgres@{addr}?sslrootcert={ca}");
         check_verification(&url).await;

@@ -130,10 +130,11 @@ async fn mysql_check_works_with_any_client_collation() {
 #[tokio::test]
 async fn sqlite_transaction_fails_if_lock_was_lost() {
     let directory = tempfile::tempdir().unwrap();
-    let (locks, app) = (directory.path().join("locks.db"), directory.path().join("app.db"));
+    let locks = directory.path().join("locks.db");
+    let app = directory.path().join("app.db");
     let url = format!("sqlite:{}", locks.display());
-    let (client, other) =
-        (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
+    let client = Client::connect(&url).await.unwrap();
+    let other = Client::connect(&url).await.unwrap();
     let mut app = Connection::open(app).unwrap();
     app.execute("ATTACH DATABASE ?1 AS leasehold", [locks.to_str()]).unwrap();
     app.execute_batch("CREATE TABLE stock (pieces int); INSERT INTO stock VALUES (10)").unwrap();

@@ -58,7 +58,8 @@ async fn dead_holder_expires_after_ttl_for_non_blocking_acquire() {
 #[tokio::test]
 async fn deleted_node_never_admits_second_holder() {
     let server = ZookeeperServer::start();
-    let (first, second) = (connect(&server).await, connect(&server).await);
+    let first = connect(&server).await;
+    let second = connect(&server).await;
     for renewals in 0..3 {
         acquire(&first, "a").await.release().await.unwrap();
         server.delete("/leasehold/a");
@@ -74,7 +75,8 @@ async fn deleted_node_never_admits_second_holder() {
 
 #[tokio::test]
 async fn record_of_newer_version_is_not_modified() {
-    let (server, node) = (ZookeeperServer::start(), "/leasehold/a");
+    let server = ZookeeperServer::start();
+    let node = "/leasehold/a";
     scenarios::keep_newer_record(
         &server.url(),
         |text| server.write(node, text),
@@ -136,7 +138,8 @@ async fn frozen_server_loses_hold_in_time_and_recovers() {
 
 #[tokio::test]
 async fn unresponsive_server_is_skipped() {
-    let (server, silent) = (ZookeeperServer::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let server = ZookeeperServer::start();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap();
     let client =
         Client::connect(&server.url().replace("//", &format!("//{silent},"))).await.unwrap();

@@ -28,7 +28,8 @@ fn find_limit(root: &Path, cgroups: &str) -> Option<CpuLimit> {
     let mut directories: Vec<PathBuf> = Vec::new();
     for line in cgroups.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (parts.next()?, parts.next()?.trim_start_matches('/'));
+        let controllers = parts.next()?;
+        let path = parts.next()?.trim_start_matches('/');
         if controllers.is_empty() {
             directories.extend([root.join(path), root.join("unified").join(path)]);
         } else if controllers.split(',').any(|controller| controller == "cpu") {
@@ -51,7 +52,8 @@ fn read_limit(directory: &Path) -> Option<CpuLimit> {
         .filter_map(|line| line.split_once(' '))
         .filter_map(|(name, value)| Some((name, value.parse().ok()?)))
         .collect();
-    let (periods, throttled) = (*fields.get("nr_periods")?, *fields.get("nr_throttled")?);
+    let periods = *fields.get("nr_periods")?;
+    let throttled = *fields.get("nr_throttled")?;
     Some(CpuLimit { cpus: read_quota(directory), periods, throttled })
 }
 
@@ -67,7 +69,8 @@ fn read_quota(directory: &Path) -> Option<f64> {
 }
 
 fn evaluate(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
-    let (id, ok_title) = ("host.cpu", "no CPU limit throttles this process");
+    let id = "host.cpu";
+    let ok_title = "no CPU limit throttles this process";
     let Some(limit) = limit else {
         return Finding::ok(id, ok_title, format!("{cpus} processors; no cgroup limit found"));
     };

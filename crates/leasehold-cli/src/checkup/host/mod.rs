@@ -35,11 +35,13 @@ fn check_clock() -> Finding {
             .remedy("uname -r    # Linux 3.15 or newer is needed")
     };
     let now = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
-    let (boot_start, mono_start) = (now(ClockId::Boottime), now(ClockId::Monotonic));
+    let boot_start = now(ClockId::Boottime);
+    let mono_start = now(ClockId::Monotonic);
     std::thread::sleep(Duration::from_millis(20));
-    let (mono_end, boot_end) = (now(ClockId::Monotonic), now(ClockId::Boottime));
-    let (advanced, elapsed) =
-        (boot_end.saturating_sub(boot_start), mono_end.saturating_sub(mono_start));
+    let mono_end = now(ClockId::Monotonic);
+    let boot_end = now(ClockId::Boottime);
+    let advanced = boot_end.saturating_sub(boot_start);
+    let elapsed = mono_end.saturating_sub(mono_start);
     // The boot clock's interval encloses the monotonic one, and a suspend only lengthens it.
     if advanced + Duration::from_millis(1) < elapsed {
         return broken(format!("CLOCK_BOOTTIME moved by {advanced:?} in {elapsed:?}"));

@@ -56,7 +56,8 @@ impl ClientPool {
         let store = if hello.no_fallback { store.without_fallback() } else { store };
         // Processes in some containers are invisible to the agent: use the id that they report.
         let peer_pid = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
-        let (program, label) = (hello.program.clone(), hello.label.clone());
+        let program = hello.program.clone();
+        let label = hello.label.clone();
         let credentials_id = hello.credentials.clone();
         Ok(ClientKey { store, pid: peer_pid.or(hello.pid), program, label, credentials_id })
     }
@@ -85,7 +86,8 @@ impl ClientPool {
         let Some(pooled) = clients.get_mut(key) else { return };
         pooled.sessions -= 1;
         if pooled.sessions == 0 {
-            let (pool, key) = (Rc::clone(self), key.clone());
+            let pool = Rc::clone(self);
+            let key = key.clone();
             spawn_local(async move {
                 sleep(IDLE_TIMEOUT).await;
                 if let Some(unused) = pool.take_unused(&key) {

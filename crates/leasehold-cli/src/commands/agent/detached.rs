@@ -43,7 +43,8 @@ impl DetachedLocks {
     /// Releases the locks. While the store is unavailable and `may_retry` returns true, retries
     /// until even the longest possible lease has expired.
     pub async fn release(&self, may_retry: impl Fn() -> bool) {
-        let (cooldown, deadline) = (self.min_hold_end.since(now()), now() + HoldPolicy::MAX_TTL);
+        let cooldown = self.min_hold_end.since(now());
+        let deadline = now() + HoldPolicy::MAX_TTL;
         let retry_if = |error: &Error| {
             error.kind() == ErrorKind::Unavailable && now() < deadline && may_retry()
         };

@@ -408,7 +408,8 @@ impl AcquireRequest {
     /// # Errors
     /// The options contradict each other, or there are too many names.
     pub fn validate(&self, version: u64) -> Result<(), Error> {
-        let (is_set, has_permits) = (!self.names.is_empty(), self.permits.is_some());
+        let is_set = !self.names.is_empty();
+        let has_permits = self.permits.is_some();
         let msg = match version {
             1 if is_set && (has_permits || self.shared.is_some()) => {
                 "several locks at once are mutexes: leave permits and shared out".into()

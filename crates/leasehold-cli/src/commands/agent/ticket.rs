@@ -140,7 +140,8 @@ impl Ticket {
 
     /// Returns the `acquire` request that a `resume` of this ticket is equivalent to.
     pub fn to_request(&self) -> AcquireRequest {
-        let (options, mut names) = (&self.options, self.locks.iter().map(|(name, _)| name.clone()));
+        let options = &self.options;
+        let mut names = self.locks.iter().map(|(name, _)| name.clone());
         AcquireRequest {
             name: if options.is_set { String::new() } else { names.next().unwrap_or_default() },
             names: names.collect(),

@@ -246,7 +246,8 @@ impl RecentExits {
     const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
     fn note(&self, ticket: ClaimId) {
-        let (mut deadlines, now) = (self.0.borrow_mut(), now());
+        let mut deadlines = self.0.borrow_mut();
+        let now = now();
 
         deadlines.retain(|_, deadline| *deadline > now);
         deadlines.insert(ticket, now + Self::RELEASE_TIMEOUT);

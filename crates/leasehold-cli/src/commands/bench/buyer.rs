@@ -70,12 +70,14 @@ async fn run_buyers(
     lines: &mut MessageLines,
     to_parent: &UnboundedSender<BuyerMessage>,
 ) -> Result<(), Fault> {
-    let (store, ttl) = (Store::from_url(&setup.url), Duration::from_millis(setup.ttl_ms));
+    let store = Store::from_url(&setup.url);
+    let ttl = Duration::from_millis(setup.ttl_ms);
     let lock = BenchLock::open(&store, setup.protocol, &setup.name, ttl).await?;
     let _ = to_parent.send(BuyerMessage::Up);
     let mut result = Ok(());
     if read_message(lines).await == Some(ShopMessage::Open) {
-        let (mut buyers, mut inboxes) = (JoinSet::new(), Vec::new());
+        let mut buyers = JoinSet::new();
+        let mut inboxes = Vec::new();
         for buyer in 0..setup.buyers {
             let (inbox, replies) = unbounded_channel();
             inboxes.push(inbox);

@@ -137,7 +137,8 @@ impl Drop for BuyerProcess {
 
 fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
-    let (input, output) = (os::open_dev_null()?, os::open_dev_null()?);
+    let input = os::open_dev_null()?;
+    let output = os::open_dev_null()?;
     child_process::start(SUBCOMMAND, setup, |command| {
         // The buyers exit with this process, even if it is killed.
         os::before_exec(command, mask, || {});

@@ -21,8 +21,11 @@ pub async fn measure(
     context: BenchContext<'_>,
     anomalies: &Arc<Anomalies>,
 ) -> Result<Contended, Fault> {
-    let (tasks, clients, ttl) = (context.args.load.tasks, context.args.load.clients, context.ttl);
-    let (name, check) = (unique_name(":one"), SharedOverlapCheck::new(anomalies));
+    let tasks = context.args.load.tasks;
+    let clients = context.args.load.clients;
+    let ttl = context.ttl;
+    let name = unique_name(":one");
+    let check = SharedOverlapCheck::new(anomalies);
     let task_check = check.clone();
     let work = async move |worker: Worker| {
         let task = ContendedTask { phase: worker.phase, check: task_check, waits: Rc::default() };
@@ -34,7 +37,8 @@ pub async fn measure(
     };
     let (results, elapsed) = run_workers(context, "one lock for all", clients, work).await?;
     check.finish();
-    let (mut grants, mut waits) = (Vec::new(), Durations::default());
+    let mut grants = Vec::new();
+    let mut waits = Durations::default();
     for (task_grants, task_waits) in &results {
         grants.extend(task_grants);
         waits.merge(task_waits);

@@ -32,9 +32,12 @@ pub async fn measure(
         released_ns: AtomicU64::new(0),
         latencies: StdMutex::default(),
     });
-    let (name, ttl, shared) = (unique_name(":pass"), context.ttl, Arc::clone(&test));
+    let name = unique_name(":pass");
+    let ttl = context.ttl;
+    let shared = Arc::clone(&test);
     let work = async move |Worker { number, client, mut phase }| {
-        let (lock, giver_phase) = (client.mutex(&name)?.ttl(ttl), phase.clone());
+        let lock = client.mutex(&name)?.ttl(ttl);
+        let giver_phase = phase.clone();
         tokio::select! {
             result = shared.give(&client, &lock, &giver_phase), if number == 0 => result,
             result = shared.take(&lock), if number == 1 => result,

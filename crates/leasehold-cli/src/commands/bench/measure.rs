@@ -26,7 +26,8 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
     } else {
         store.clone()
     };
-    let (context, anomalies) = (BenchContext { store: &shared, ..context }, Arc::default());
+    let context = BenchContext { store: &shared, ..context };
+    let anomalies = Arc::default();
     let uncontended = uncontended::measure(context, &anomalies).await?;
     let contended = contended::measure(context, &anomalies).await?;
     let hand_off = hand_off::measure(context, &anomalies).await?;

@@ -159,7 +159,8 @@ pub struct TextbookLock {
 impl TextbookLock {
     async fn acquire(&self) -> Result<String, Fault> {
         loop {
-            let (value, started) = (super::random_hex(), os::now());
+            let value = super::random_hex();
+            let started = os::now();
             let mut votes = 0;
             for connection in &self.connections {
                 votes += usize::from(self.try_acquire(connection, &value).await.map_err(to_fault)?);

@@ -186,8 +186,8 @@ impl Sale {
 
     fn on_left(&mut self, buyer: Buyer, until: Instant) {
         if let Some(hold) = self.holders.remove(&buyer) {
-            let (from, token) =
-                (Instant::from_nanos(hold.entered_ns), hold.proof.map(|it| it.token));
+            let from = Instant::from_nanos(hold.entered_ns);
+            let token = hold.proof.map(|it| it.token);
             self.past_holds.push(BelievedHold { from, until, token });
         }
     }

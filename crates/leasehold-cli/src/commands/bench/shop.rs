@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn token_check_rejects_older_token() {
         let mut shop = Shop::new(10, true);
-        let (old, new) = (proof(3), proof(4));
+        let old = proof(3);
+        let new = proof(4);
         let item = shop.read_stock(old.as_ref()).unwrap();
         assert_eq!(shop.read_stock(new.as_ref()), Ok(item));
         assert_eq!(shop.sell((0, 0), item, old.as_ref()), Err(StaleToken));

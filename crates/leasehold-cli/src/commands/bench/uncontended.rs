@@ -21,8 +21,11 @@ pub async fn measure(
     context: BenchContext<'_>,
     anomalies: &Arc<Anomalies>,
 ) -> Result<Uncontended, Fault> {
-    let (tasks, clients, ttl) = (context.args.load.tasks, context.args.load.clients, context.ttl);
-    let (prefix, anomalies) = (unique_name(":own:"), Arc::clone(anomalies));
+    let tasks = context.args.load.tasks;
+    let clients = context.args.load.clients;
+    let ttl = context.ttl;
+    let prefix = unique_name(":own:");
+    let anomalies = Arc::clone(anomalies);
     let work = async move |worker: Worker| {
         let cycle =
             CycleTask { phase: worker.phase, last_token: 0, anomalies, times: Rc::default() };

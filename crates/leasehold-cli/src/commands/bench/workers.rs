@@ -74,8 +74,10 @@ pub async fn run_workers<T: Send + 'static>(
     let ready = Arc::new(Semaphore::new(0));
     let mut workers = JoinSet::new();
     for number in 0..count {
-        let (store, mut phase) = (context.store.clone(), PhaseSignal(phase_rx.clone()));
-        let (ready, work) = (Arc::clone(&ready), work.clone());
+        let store = context.store.clone();
+        let mut phase = PhaseSignal(phase_rx.clone());
+        let ready = Arc::clone(&ready);
+        let work = work.clone();
         let run = async move || {
             // The connection for claims belongs to the runtime that opens it.
             let client = store.connect(Some("leasehold bench")).await?;

@@ -96,7 +96,8 @@ impl<'h> WaitGraph<'h> {
         while std::mem::take(&mut has_changed) {
             for index in 0..self.waits.len() {
                 if self.waits[index].is_stuck && self.blocker(index).is_none() {
-                    (self.waits[index].is_stuck, has_changed) = (false, true);
+                    self.waits[index].is_stuck = false;
+                    has_changed = true;
                 }
             }
         }
@@ -129,7 +130,8 @@ impl<'h> WaitGraph<'h> {
         // walk.
         let mut visited = vec![None; self.waits.len()];
         for start in (0..self.waits.len()).filter(|&index| self.waits[index].is_stuck) {
-            let (mut index, mut path) = (start, Vec::new());
+            let mut index = start;
+            let mut path = Vec::new();
             while let (None, Some((holder, next))) = (visited[index], self.blocker(index)) {
                 let LongWait { resource, waiter, .. } = self.waits[index];
                 visited[index] = Some((start, path.len()));
@@ -218,7 +220,8 @@ mod tests {
     fn semaphore_deadlocks_only_if_too_few_permits_remain() {
         let cycles_for = |permits| {
             let mut pool = lock("a", &[(1, 20), (3, 20)], &[(2, 15)]);
-            (pool.permits, pool.waiters[0].permits) = (Some(2), Some(permits));
+            pool.permits = Some(2);
+            pool.waiters[0].permits = Some(permits);
             cycles(vec![pool, lock("b", &[(2, 20)], &[(1, 15)])], &[])
         };
 

@@ -91,7 +91,8 @@ impl History {
 
     /// Drops the bars that are older than [`MAX_AGE`], or over their lock's quota.
     pub fn expire(&mut self, now: Duration) {
-        let (oldest, quota) = (millis(now.saturating_sub(MAX_AGE)), self.quota());
+        let oldest = millis(now.saturating_sub(MAX_AGE));
+        let quota = self.quota();
         self.locks.retain(|_, bars| {
             while bars.front().is_some_and(|bar| bar.to.unwrap_or_default() < oldest) {
                 bars.pop_front();

@@ -77,7 +77,8 @@ impl HistoryFile {
     pub fn serialize(records: &Records) -> Vec<u8> {
         let incidents = records.incidents.sorted().into_iter().cloned();
         let (troubles, other_troubles) = incidents.partition(|it| it.kind.is_in_v0_1());
-        let (locks, samples) = (Cow::Borrowed(&records.history.locks), records.samples.clone());
+        let locks = Cow::Borrowed(&records.history.locks);
+        let samples = records.samples.clone();
         let open_holds = records.open_holds();
         let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
         serde_json::to_vec(&stored).expect("strings and numbers always serialize")

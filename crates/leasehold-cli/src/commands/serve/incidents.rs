@@ -126,7 +126,8 @@ impl Incidents {
     /// Records all incidents that a poll shows. Those that it does not show have ended.
     pub fn update(&mut self, now: Duration, observed: Vec<Observation>) {
         observed.into_iter().for_each(|it| self.record(now, it));
-        let (at, oldest) = (millis(now), millis(now.saturating_sub(MAX_AGE)));
+        let at = millis(now);
+        let oldest = millis(now.saturating_sub(MAX_AGE));
         self.entries.retain(|_, entry| {
             let has_ended = entry.is_now && entry.to != at;
             entry.is_now &= !has_ended;
@@ -141,7 +142,8 @@ impl Incidents {
     /// Records one observation.
     pub fn record(&mut self, now: Duration, observation: Observation) {
         let Observation { kind, name, since, text } = observation;
-        let (at, from) = (millis(if kind.is_instant() { since } else { now }), millis(since));
+        let at = millis(if kind.is_instant() { since } else { now });
+        let from = millis(since);
         let entry = self.entries.entry(map_key(kind, &name, from)).or_insert_with(|| Incident {
             kind,
             name,
@@ -153,10 +155,14 @@ impl Incidents {
             more: 0,
         });
         if !entry.is_now && at.saturating_sub(entry.to) > millis(MAX_GAP) {
-            (entry.from, entry.times, entry.more) = (from, 0, 0);
+            entry.from = from;
+            entry.times = 0;
+            entry.more = 0;
         }
         entry.times += u32::from(!entry.is_now);
-        (entry.to, entry.text, entry.is_now) = (at, text, !kind.is_instant());
+        entry.to = at;
+        entry.text = text;
+        entry.is_now = !kind.is_instant();
         if entry.is_now {
             // `evict_excess` counts the locks that are still affected again.
             entry.more = 0;
@@ -187,7 +193,8 @@ impl Incidents {
         for item in self.sorted() {
             let (kept, last, omitted) = kinds.entry(item.kind).or_insert((0, item, 0));
             if *kept < MAX_PER_KIND {
-                (*kept, *last) = (*kept + 1, item);
+                *kept = *kept + 1;
+                *last = item;
                 continue;
             }
             excess.push(map_key(item.kind, &item.name, item.from));
@@ -235,7 +242,8 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
         match groups.iter_mut().rev().find(is_similar) {
             Some(group) => {
                 group.count += item.count();
-                (group.from, group.earliest_end) = (group.from.min(item.from), item.to);
+                group.from = group.from.min(item.from);
+                group.earliest_end = item.to;
                 group.troubles.extend((group.troubles.len() < MAX_LISTED).then_some(item));
             }
             None => groups.push(IncidentGroup {
@@ -254,7 +262,8 @@ mod tests {
     use super::*;
 
     fn observed(kind: IncidentKind, name: &str, since: u64) -> Observation {
-        let (name, since) = (name.to_owned(), Duration::from_secs(since));
+        let name = name.to_owned();
+        let since = Duration::from_secs(since);
         Observation { kind, name, since, text: format!("since {since:?}") }
     }
 

@@ -53,7 +53,8 @@ impl Listener for LimitedListener {
         }
         let (sender, evicted) = oneshot::channel();
         self.connections.push_back(sender);
-        let (timer, peer) = (Box::pin(sleep(REQUEST_TIMEOUT)), Peer::new(address));
+        let timer = Box::pin(sleep(REQUEST_TIMEOUT));
+        let peer = Peer::new(address);
         (
             LimitedConnection { stream, timer, evicted, is_closed: false, responded: false, peer },
             address,

@@ -122,10 +122,14 @@ impl Records {
         observed.extend(cycles.iter().map(|cycle| observe_deadlock(cycle)));
         self.deadlocks = cycles.iter().map(|cycle| cycle.iter().map(to_step).collect()).collect();
         self.incidents.update(now, observed);
-        let ((held, waiting), sample) = (self.tracker.totals(), self.samples.current(now));
-        (sample.held, sample.waiting) = (sample.held.max(held), sample.waiting.max(waiting));
+        let (held, waiting) = self.tracker.totals();
+        let sample = self.samples.current(now);
+        sample.held = sample.held.max(held);
+        sample.waiting = sample.waiting.max(waiting);
         self.last_poll = Some((snapshot.time, snapshot.round_trip));
-        (self.down, self.saved_outage, self.progress) = (None, None, None);
+        self.down = None;
+        self.saved_outage = None;
+        self.progress = None;
     }
 
     /// Applies an inspection of one lock.
@@ -139,9 +143,11 @@ impl Records {
         let saved = self.saved_outage.take().filter(|&[_, end]| end + MAX_GAP > requested);
         let start = saved.map_or(requested, |[start, _]| start);
         let since = self.down.as_ref().map_or(start, |(since, _)| *since);
-        let (kind, name) = (IncidentKind::StoreDown, String::new());
+        let kind = IncidentKind::StoreDown;
+        let name = String::new();
         self.incidents.record(now, Observation { kind, name, since, text: reason.clone() });
-        (self.down, self.progress) = (Some((since, reason)), None);
+        self.down = Some((since, reason));
+        self.progress = None;
         self.tracker.on_failure();
     }
 
@@ -203,7 +209,8 @@ impl Records {
             if ending.is_none() {
                 let holder = bar.client_text();
                 let text = format!("ended while the dashboard was down; holder: {holder}");
-                let (kind, name) = (IncidentKind::Unknown, name.clone());
+                let kind = IncidentKind::Unknown;
+                let name = name.clone();
                 self.incidents.record(now, Observation { kind, name, since: now, text });
             }
             self.history.push(name, bar);
@@ -289,7 +296,8 @@ impl Records {
                 && now - hold.began > usual * LONG_HOLD_FACTOR
                 && !may_stand_by
             {
-                let (age, usual) = (format_duration(now - hold.began), format_duration(usual));
+                let age = format_duration(now - hold.began);
+                let usual = format_duration(usual);
                 let holder = view::client_text(&hold.info);
                 let text = format!("held for {age} by {holder}; holds usually take up to {usual}");
                 add(IncidentKind::HeldLong, hold.began, text);

@@ -15,7 +15,8 @@ const LOSS_HELP: &str = "Lower bound of lost or revoked holds: polls miss short 
 /// Renders the totals and the counters of `records`, and per-lock metrics for at most `max` locks.
 pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> String {
     render(|| {
-        let (is_up, seconds) = (u8::from(scrape.locks.is_ok()), scrape.duration.as_secs_f64());
+        let is_up = u8::from(scrape.locks.is_ok());
+        let seconds = scrape.duration.as_secs_f64();
         set_gauge("leasehold_store_up", "1 if the store responded", &[], is_up.into());
         let help = "Duration of the store query for this scrape";
         set_gauge("leasehold_store_look_seconds", help, &[], seconds);
@@ -61,7 +62,8 @@ fn last_listing(records: &Records) -> Vec<Inspection> {
     let in_use = records.tracker.locks().filter(|(_, lock)| !lock.is_free());
     Vec::from_iter(in_use.map(|(resource, lock)| {
         let mut inspection = Inspection::free(resource.clone());
-        (inspection.holders, inspection.waiters) = (infos(&lock.holds), infos(&lock.waits));
+        inspection.holders = infos(&lock.holds);
+        inspection.waiters = infos(&lock.waits);
         inspection
     }))
 }

@@ -65,7 +65,8 @@ const WIDE_SCREEN_WIDTH: u16 = 80;
 impl Cells {
     /// Formats a row.
     pub fn new(row: &Row) -> Cells {
-        let (holders, waiters) = (&row.lock.holders, &row.lock.waiters);
+        let holders = &row.lock.holders;
+        let waiters = &row.lock.waiters;
         let holder = holders.first();
         let dash = || String::from("-");
         let [name, held_by, held, lease_left] = view::summary_columns(&row.lock);

@@ -246,7 +246,8 @@ impl Model {
     }
 
     fn sort_by(&mut self, sort: Sort, reverse: bool) {
-        (self.sort, self.reverse) = (sort, reverse);
+        self.sort = sort;
+        self.reverse = reverse;
         self.refresh_rows();
     }
 
@@ -271,7 +272,8 @@ impl Model {
         let mut filtered: Vec<usize> =
             (0..self.rows.len()).filter(|&i| is_match(&self.rows[i])).collect();
         filtered.sort_by(|&a, &b| {
-            let (a, b) = (&self.rows[a], &self.rows[b]);
+            let a = &self.rows[a];
+            let b = &self.rows[b];
             let order = self.sort.compare(a, b);
             if self.reverse { order.reverse() } else { order }
                 .then_with(|| a.lock.resource.cmp(&b.lock.resource))

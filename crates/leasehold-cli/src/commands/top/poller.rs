@@ -73,7 +73,8 @@ impl Poller {
 }
 
 async fn run(config: &PollerConfig, mut mode: watch::Receiver<PollerMode>) {
-    let (mut client, mut stop_rx) = (None, mode.clone());
+    let mut client = None;
+    let mut stop_rx = mode.clone();
     tokio::select! {
         _ = stop_rx.wait_for(|it| *it == PollerMode::Stop) => {}
         () = poll_forever(config, &mut mode, &mut client) => {}
@@ -88,7 +89,8 @@ async fn poll_forever(
     mode: &mut watch::Receiver<PollerMode>,
     client: &mut Option<Client>,
 ) {
-    let (mut failures, mut has_succeeded) = (0, false);
+    let mut failures = 0;
+    let mut has_succeeded = false;
     loop {
         if mode.wait_for(|it| *it == PollerMode::Run).await.is_err() {
             return;

@@ -190,7 +190,8 @@ mod terminal_tests {
     fn read_output(mut terminal: File, tty: OwnedFd) -> String {
         const END: &str = "the end of the text";
         File::from(tty).write_all(END.as_bytes()).unwrap();
-        let (mut text, mut chunk) = (Vec::new(), [0; 4096]);
+        let mut text = Vec::new();
+        let mut chunk = [0; 4096];
         while !text.ends_with(END.as_bytes()) {
             let count = terminal.read(&mut chunk).unwrap();
             text.extend_from_slice(&chunk[..count]);

@@ -114,7 +114,8 @@ fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, T
 fn summary_line(model: &Model) -> String {
     let Some((time, round_trip)) = model.health.last_poll else { return "no data yet".into() };
     let (held, waiting) = model.tracker.totals();
-    let (rate, losses) = (format_rate(model.tracker.rate), model.tracker.losses);
+    let rate = format_rate(model.tracker.rate);
+    let losses = model.tracker.losses;
     let mut text = format!("{held} held · {waiting} waiting · {rate} hand-offs/s");
     if let Some(hottest) = model.tracker.hottest() {
         text += &format!(", most on {}", printable(hottest.as_str()));
@@ -255,7 +256,8 @@ fn draw_text(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
 }
 
 fn draw_lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: &ScreenContext) {
-    let (name, held) = (printable(lock.resource.as_str()), lock.holders.len());
+    let name = printable(lock.resource.as_str());
+    let held = lock.holders.len();
     let title = format!("{name} — {held} held, {} waiting ", format_waiters(lock.waiters.len()));
     buffer.set_style(area, context.style(TextKind::Title));
     draw_text(buffer, area, &title, context.style(TextKind::Heading));
@@ -314,7 +316,8 @@ mod tests {
     fn lock(name: &str, waiters: usize) -> Inspection {
         let mut info = claim(0xabcd << 48, 0x1234, 75_000, 20_000);
         info.token = Token::new(0, 1_764_000_000_000_042);
-        let (host, label) = ("h\u{1b}[31m".into(), Some("l\n".into()));
+        let host = "h\u{1b}[31m".into();
+        let label = Some("l\n".into());
         info.about = Some(ClientInfo { host, pid: 7, program: "p".into(), label });
         lock_with(name, vec![info.clone()], vec![info; waiters])
     }
@@ -327,7 +330,8 @@ mod tests {
     }
 
     fn context() -> ScreenContext {
-        let (store, clock) = ("redis://h:1/0".into(), "12:00:00 UTC".into());
+        let store = "redis://h:1/0".into();
+        let clock = "12:00:00 UTC".into();
         ScreenContext { store, clock, now: Duration::from_secs(1), colours: true }
     }
 

@@ -45,7 +45,9 @@ impl KeeperHandle {
             let env = env.iter().map(|(key, value)| (key, value));
             keeper.args(&setup.more_claims).arg("--").args(command).envs(env).process_group(0);
         })?;
-        let (received, unsent, target) = (Vec::new(), Vec::new(), SignalTarget::Nothing);
+        let received = Vec::new();
+        let unsent = Vec::new();
+        let target = SignalTarget::Nothing;
         Ok(KeeperHandle { process, stream, received, unsent, spared, target })
     }
 

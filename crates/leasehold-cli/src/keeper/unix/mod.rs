@@ -143,7 +143,8 @@ impl Keeper {
             .filter(|_| self.terminal.role == TerminalRole::Shared)
             .map_or(0, |job| job.as_raw_nonzero().get());
         command.process_group(group);
-        let (tty, niceness) = (self.terminal.foreground_fd(), self.niceness);
+        let tty = self.terminal.foreground_fd();
+        let niceness = self.niceness;
         let pid_variables = service_manager::variables_naming_parent();
         let mask = signals::to_sigset(setup.mask.iter().copied());
         // If the keeper is killed, the kernel kills the command, and `leasehold` kills the rest.

@@ -96,10 +96,13 @@ pub fn descendant_names(root: Pid) -> Vec<String> {
 /// Returns the ancestors of `pid`, its parent first.
 pub fn ancestors(pid: Pid) -> Vec<Pid> {
     loop {
-        let (mut found, mut child, mut last) = (Vec::new(), pid, pid);
+        let mut found = Vec::new();
+        let mut child = pid;
+        let mut last = pid;
         while let Some(parent) = parent_of(last) {
             found.push(parent);
-            (child, last) = (last, parent);
+            child = last;
+            last = parent;
         }
         // If an ancestor exited meanwhile, its child has a new parent, so start again.
         if found.is_empty() || parent_of(child) == Some(last) {

@@ -40,7 +40,8 @@ impl KeeperHandle {
         let markers = KeeperMarkers::create(process.id(), claims(setup, env))?;
         markers.job.assign(&process)?;
         // These pipes block, so each has a thread.
-        let ((requests, unsent), (sender, events)) = (channel(), unbounded_channel());
+        let (requests, unsent) = channel();
+        let (sender, events) = unbounded_channel();
         Builder::new().spawn(move || {
             read_messages(BufReader::new(input), |event| _ = sender.send(event));
         })?;

@@ -82,7 +82,8 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     signals::block_all()?;
     signals::allow_ctrl_c();
     let ProcessLink { input, output: events } = child_process::parent_link(pipes)?;
-    let (mut requests, mut setup_line) = (BufReader::new(input), String::new());
+    let mut requests = BufReader::new(input);
+    let mut setup_line = String::new();
     requests.read_line(&mut setup_line)?;
     let setup: KeeperSetup = serde_json::from_str(&setup_line)?;
     let own_claim = std::env::var("LEASEHOLD_CLAIM").ok();
@@ -100,7 +101,8 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     os::raise_priority();
     let rules =
         TreeRules::new(setup.times, setup.kill_on_loss, Instant::from_nanos(setup.deadline_ns));
-    let (has_exited, is_done) = (false, false);
+    let has_exited = false;
+    let is_done = false;
     let mut keeper =
         Keeper { setup, rules, inputs, sender, events, job, markers, has_exited, is_done };
     keeper.launch(argv)?;

@@ -34,13 +34,15 @@ pub async fn acquire_all(
     set: &mut LeaseSet,
     report: &mut RunReport,
 ) -> Result<(), Fault> {
-    let (plan, started) = (run.plan, now());
+    let plan = run.plan;
+    let started = now();
     // The `--min-hold` cooldown applies only once the command has finished its job.
     report.skips_cooldown = plan.request.lock.min_hold.is_some();
     // Every client acquires locks in the order of their names, so clients cannot deadlock.
     let positions: BTreeMap<&String, usize> =
         plan.names.iter().enumerate().rev().map(|(position, name)| (name, position)).collect();
-    let (mut standby, mut previous) = (None, None);
+    let mut standby = None;
+    let mut previous = None;
     for (name, position) in positions {
         if let Some(hold) = &previous {
             add_to_standby(&mut standby, hold);

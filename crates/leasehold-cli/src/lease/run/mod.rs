@@ -87,7 +87,8 @@ async fn run_locked(
     report: &mut RunReport,
 ) -> Result<Code, Fault> {
     let signals = Signals::open().map_err(os_fault)?;
-    let (mut client, mut leases) = (LockClient::new(&plan.request, store), LeaseSet::default());
+    let mut client = LockClient::new(&plan.request, store);
+    let mut leases = LeaseSet::default();
     let acquisition = locks::Acquisition { plan, client: &mut client, signals: &signals };
     let acquired = locks::acquire_all(acquisition, &mut leases, report).await;
     let cooldown_end = os::now() + plan.request.lock.min_hold.unwrap_or_default();

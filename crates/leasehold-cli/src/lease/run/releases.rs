@@ -132,7 +132,8 @@ async fn release(
         }
         LeaseSource::Outer(_) => return Some("joined"),
     };
-    let (client, outages) = (client.connected_client()?, &client.outages);
+    let outages = &client.outages;
+    let client = client.connected_client()?;
     // The library retries the release that starts a cooldown for as long as the lease lasts.
     let limit =
         RELEASE_TIMEOUT + if cooldown.0.is_some() { guard.remaining() } else { Duration::ZERO };
@@ -174,7 +175,9 @@ async fn release_guard(
     guard: Guard,
     outages: &OutageReporter,
 ) -> Result<Released, Error> {
-    let (name, claim, deadline) = (guard.resource().clone(), guard.claim(), guard.deadline());
+    let name = guard.resource().clone();
+    let claim = guard.claim();
+    let deadline = guard.deadline();
     match guard.release().await {
         Err(error) if is_outage(&error, outages) => {}
         reply => return reply,

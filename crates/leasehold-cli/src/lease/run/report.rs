@@ -66,7 +66,8 @@ pub struct RunReport {
 impl RunReport {
     /// Returns the report of a run that begins now.
     pub fn new(names: &[String]) -> RunReport {
-        let (name, names) = (names[0].clone(), names.to_vec());
+        let name = names[0].clone();
+        let names = names.to_vec();
         RunReport { name, names, asked_at: timestamp(), ..RunReport::default() }
     }
 

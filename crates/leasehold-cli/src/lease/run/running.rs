@@ -60,7 +60,8 @@ pub struct RunState {
 impl RunningCommand<'_> {
     /// Handles events until all processes of the command have exited.
     pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
-        let (pid, claims) = (keeper.pid(), self.leases.claims());
+        let pid = keeper.pid();
+        let claims = self.leases.claims();
         loop {
             let needs_cleanup = self.report.command.is_some()
                 && !self.state.leftovers_handled
@@ -139,7 +140,8 @@ impl RunningCommand<'_> {
                 let limit = format_duration(self.plan.max_runtime.unwrap_or_default());
                 let reason = format!("--max-runtime {limit} is reached");
                 print_message(format_args!("{reason}: terminating the command"));
-                (self.report.timed_out, self.report.error) = (true, Some(reason));
+                self.report.timed_out = true;
+                self.report.error = Some(reason);
             }
             KeeperEvent::Killing => {
                 if self.state.is_terminating || self.report.timed_out {

@@ -48,7 +48,8 @@ pub fn shutdown_signal() -> io::Result<impl Future<Output = bool>> {
 /// # Errors
 /// Errors of the operating system.
 pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
-    let (shutdown, mut hang_up) = (shutdown_signal()?, signal(SignalKind::hangup())?);
+    let shutdown = shutdown_signal()?;
+    let mut hang_up = signal(SignalKind::hangup())?;
     // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
     for ignored in [SignalKind::quit(), SignalKind::user_defined1(), SignalKind::user_defined2()] {
         drop(signal(ignored)?);
@@ -127,7 +128,8 @@ pub fn process_state(pid: i32) -> ProcessState {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The name of the program comes first, in parentheses, and may contain any character.
     let mut fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
-    let (state, threads) = (fields.next(), fields.nth(16));
+    let state = fields.next();
+    let threads = fields.nth(16);
     match (state, threads) {
         (Some("T" | "t"), _) => ProcessState::Stopped,
         // A process whose main thread has exited looks like a zombie while other threads run.

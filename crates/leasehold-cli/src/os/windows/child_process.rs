@@ -59,7 +59,8 @@ pub fn spawn_in_new_group(
     name: &str,
     configure: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, ProcessLink)> {
-    let ((input, child_out), (child_in, output)) = (io::pipe()?, io::pipe()?);
+    let (input, child_out) = io::pipe()?;
+    let (child_in, output) = io::pipe()?;
     // No other process is spawned meanwhile that could inherit them. The child clears the flag.
     let handles = [child_in.as_raw_handle(), child_out.as_raw_handle()];
     handles.into_iter().try_for_each(|handle| set_inherited(handle, true))?;

@@ -66,7 +66,8 @@ impl JobObject {
         if enabled {
             limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
         }
-        let (class, size) = (JobObjectExtendedLimitInformation, size_of_val(&limits) as u32);
+        let class = JobObjectExtendedLimitInformation;
+        let size = size_of_val(&limits) as u32;
         let limits = (&raw const limits).cast();
         // SAFETY: the structure matches the class, and has this size.
         check_bool(unsafe { SetInformationJobObject(self.0.as_raw_handle(), class, limits, size) })
@@ -119,10 +120,12 @@ impl JobObject {
     pub fn members(&self) -> io::Result<Vec<Pid>> {
         /// JOBOBJECT_BASIC_PROCESS_ID_LIST begins with two counts of 32 bits.
         const HEADER_LEN: usize = 8 / size_of::<usize>();
-        let (job, class) = (self.0.as_raw_handle(), JobObjectBasicProcessIdList);
+        let job = self.0.as_raw_handle();
+        let class = JobObjectBasicProcessIdList;
         let mut list = vec![0_usize; 64];
         loop {
-            let (buffer, size) = (list.as_mut_ptr().cast(), size_of_val(&*list) as u32);
+            let buffer = list.as_mut_ptr().cast();
+            let size = size_of_val(&*list) as u32;
             // SAFETY: the buffer has this size, and the alignment of the structure.
             let result = unsafe { QueryInformationJobObject(job, class, buffer, size, null_mut()) };
             match check_bool(result) {

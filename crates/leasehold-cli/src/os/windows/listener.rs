@@ -143,7 +143,8 @@ fn own_user_sid() -> io::Result<String> {
     };
     // Room for the structure, and for the longest identifier behind it.
     let mut buffer = [TOKEN_USER::default(); 16];
-    let (ptr, size) = (buffer.as_mut_ptr().cast(), size_of_val(&buffer) as u32);
+    let ptr = buffer.as_mut_ptr().cast();
+    let size = size_of_val(&buffer) as u32;
     // SAFETY: the buffer has this size.
     check_bool(unsafe {
         GetTokenInformation(token.as_raw_handle(), TokenUser, ptr, size, &mut 0)

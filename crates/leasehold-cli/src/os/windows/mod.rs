@@ -86,7 +86,9 @@ mod tests {
     #[test]
     fn clock_matches_library_clock() {
         let runtime = Runtime::with_thread("clock").unwrap();
-        let (before, ours, after) = (runtime.now(), super::now(), runtime.now());
+        let before = runtime.now();
+        let ours = super::now();
+        let after = runtime.now();
         assert!(before <= ours && ours <= after);
         runtime.stop();
     }

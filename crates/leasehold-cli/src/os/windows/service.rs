@@ -56,7 +56,8 @@ impl StandardStreams {
     /// # Errors
     /// Never fails on Windows.
     pub fn connection(&self) -> io::Result<ClientConnection<Stdin, Stdout>> {
-        let (input, output) = (tokio::io::stdin(), tokio::io::stdout());
+        let input = tokio::io::stdin();
+        let output = tokio::io::stdout();
         let process = ClientProcess { pid: None, is_client: false };
         Ok(ClientConnection { input, output, process, foreign_to_uid: None })
     }

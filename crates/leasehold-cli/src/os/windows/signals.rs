@@ -139,7 +139,8 @@ impl Signals {
 /// # Errors
 /// Errors of the operating system.
 pub fn blocking_reader(_signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
-    let (runtime, signals) = (crate::os::new_runtime()?, Signals::open()?);
+    let runtime = crate::os::new_runtime()?;
+    let signals = Signals::open()?;
     Ok(move || runtime.block_on(signals.next()))
 }
 

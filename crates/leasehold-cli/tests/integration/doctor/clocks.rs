@@ -11,13 +11,14 @@ fn skewed_clock_proxy(
     use std::net::{Shutdown, TcpListener, TcpStream};
     use std::sync::atomic::Ordering;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (proxy_port, server_port) = (listener.local_addr().unwrap().port(), server.port());
+    let proxy_port = listener.local_addr().unwrap().port();
+    let server_port = server.port();
     std::thread::spawn(move || {
         for client in listener.incoming() {
-            let (mut client, mut server) =
-                (client.unwrap(), TcpStream::connect(("127.0.0.1", server_port)).unwrap());
-            let (mut from_client, mut to_server) =
-                (client.try_clone().unwrap(), server.try_clone().unwrap());
+            let mut client = client.unwrap();
+            let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
+            let mut from_client = client.try_clone().unwrap();
+            let mut to_server = server.try_clone().unwrap();
             std::thread::spawn(move || {
                 let _ = std::io::copy(&mut from_client, &mut to_server);
                 let _ = to_server.shutdown(Shutdown::Both);
@@ -71,7 +72,8 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
     skew.store(0, Ordering::Relaxed);
     // Keep moving the clock forward.
     let done = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let (thread_skew, should_stop) = (skew.clone(), done.clone());
+    let thread_skew = skew.clone();
+    let should_stop = done.clone();
     let stepper = std::thread::spawn(move || {
         while !should_stop.load(Ordering::Relaxed) {
             thread_skew.fetch_add(5, Ordering::Relaxed);
@@ -98,7 +100,8 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn replica_clock_offset_is_reported() {
     use std::sync::atomic::{AtomicI64, Ordering};
-    let (env, replica_dir) = (TestEnv::new(&HEALTHY_CONFIG), TestDir::new());
+    let env = TestEnv::new(&HEALTHY_CONFIG);
+    let replica_dir = TestDir::new();
     let replica = Server::start(&replica_dir, &[]);
     let skew = std::sync::Arc::new(AtomicI64::new(0));
     let url = skewed_clock_proxy(&replica, skew.clone());

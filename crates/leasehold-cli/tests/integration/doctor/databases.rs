@@ -14,8 +14,8 @@ fn run_doctor(dir: &TestDir, url: &str) -> Report {
 
 /// Returns the ids of the findings on servers whose settings may lose locks.
 pub fn finding_ids(dir: &TestDir) -> BTreeSet<String> {
-    let (postgres, mysql) =
-        (PostgresServer::start(), MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]));
+    let postgres = PostgresServer::start();
+    let mysql = MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]);
     mysql.query("CREATE DATABASE app; CREATE DATABASE leasehold");
     let urls = [postgres.url(), mysql.url("app"), mysql.url("leasehold")];
     urls.iter().flat_map(|url| run_doctor(dir, url).ids()).collect()
@@ -24,8 +24,8 @@ pub fn finding_ids(dir: &TestDir) -> BTreeSet<String> {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn unsafe_mysql_settings_are_reported_with_remedy() {
-    let (dir, server) =
-        (TestDir::new(), MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]));
+    let dir = TestDir::new();
+    let server = MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]);
     server.query("CREATE DATABASE leasehold");
     let report = run_doctor(&dir, &server.url("leasehold"));
     assert_eq!(
@@ -41,13 +41,15 @@ fn unsafe_mysql_settings_are_reported_with_remedy() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn unsafe_postgres_settings_are_reported() {
-    let (dir, server) = (TestDir::new(), PostgresServer::start());
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
     assert_eq!(run_doctor(&dir, &server.url()).problems(), ["postgres.fsync"]);
 }
 
 #[test]
 fn unresponsive_server_is_named_in_error() {
-    let (dir, listener) = (TestDir::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let dir = TestDir::new();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let urls = [
         format!("redis://{address}"),
@@ -68,7 +70,8 @@ fn unresponsive_server_is_named_in_error() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn postgres_without_timeline_is_noted_and_works_as_fallback() {
-    let (env, server) = (TestEnv::new(&HEALTHY_CONFIG), PostgresServer::start());
+    let env = TestEnv::new(&HEALTHY_CONFIG);
+    let server = PostgresServer::start();
     assert!(!run_doctor(&env.dir, &server.url()).ids().contains("postgres.timeline"));
     server.query(
         "REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn() FROM PUBLIC; CREATE USER app; GRANT CREATE ON DATABASE postgres TO app;

@@ -28,7 +28,8 @@ fn healthy_database_passes_and_no_file_is_created() {
         let entries = fs::read_dir(dir.path("")).unwrap().map(|entry| entry.unwrap().path());
         entries.collect::<std::collections::BTreeSet<_>>()
     };
-    let (empty, report) = (list_files(), run_doctor(&dir));
+    let empty = list_files();
+    let report = run_doctor(&dir);
     assert_eq!((report.severity("sqlite.file"), list_files()), ("note", empty));
     assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
     assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);

@@ -624,7 +624,8 @@ fn wrong_password_exits_77_and_is_never_printed() {
 fn untrusted_certificate_is_reported_and_trusted_one_works() {
     Tool::Openssl.require();
     let dir = TestDir::new();
-    let (key, cert) = (dir.path("key.pem"), dir.path("cert.pem"));
+    let key = dir.path("key.pem");
+    let cert = dir.path("cert.pem");
     let openssl = Command::new("openssl")
         .args([
             "req",

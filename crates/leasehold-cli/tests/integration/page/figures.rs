@@ -116,7 +116,8 @@ fn rate_of_2000_holds_per_second_is_within_10_percent() {
     let serve = start_serve(&env);
     let holds = spawn_hot_service(env.redis.url(), 2000, |_| "hot".into());
     sleep(Duration::from_secs(5));
-    let (started, before) = (Instant::now(), holds.load(Ordering::Relaxed));
+    let started = Instant::now();
+    let before = holds.load(Ordering::Relaxed);
     drain_events(&serve);
     sleep(Duration::from_secs(10));
 
@@ -139,10 +140,12 @@ fn store_with_100_000_locks_stays_up_and_shows_progress() {
     let env = TestEnv::new();
     let _held = hold_many(&env, 100_000);
     let serve = env.serve(&[]);
-    let (started, mut progress) = (Instant::now(), Value::Null);
+    let started = Instant::now();
+    let mut progress = Value::Null;
 
     let metrics = loop {
-        let (metrics, store) = (serve.metrics(), overview(&serve)["store"].take());
+        let metrics = serve.metrics();
+        let store = overview(&serve)["store"].take();
         assert_eq!(metrics.get("leasehold_store_up"), 1.0);
         assert!(store["down_since"].is_null() && started.elapsed().as_secs() < 300, "{store}");
         if store["progress"][1] == 100_000 {
@@ -163,7 +166,8 @@ fn store_with_100_000_locks_stays_up_and_shows_progress() {
 #[ignore = "run by `cargo xtask test --long`"]
 fn healthy_workload_raises_no_alert_in_ten_minutes() {
     let env = TestEnv::new();
-    let (serve, url) = (start_serve(&env), env.redis.url());
+    let serve = start_serve(&env);
+    let url = env.redis.url();
     drain_events(&serve);
     let _agents = start_mutual_standbys(&env);
     let elect = ["elect", "leader:scheduler", "--ttl", "5m", "--", "sleep", "3600"];
@@ -175,7 +179,8 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(600) {
         sleep(Duration::from_secs(5));
-        let (metrics, view) = (serve.metrics(), overview(&serve)["view"].take());
+        let metrics = serve.metrics();
+        let view = overview(&serve)["view"].take();
         assert_eq!(view["events"], json!([]));
         // The alerts of the group `leasehold-store` use these metrics.
         let store = |name| metrics.get(&format!("leasehold_store_{name}"));

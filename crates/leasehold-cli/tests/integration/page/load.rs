@@ -136,7 +136,8 @@ fn thousand_busy_locks_need_tenth_of_core_and_100_mb() {
     };
 
     // Long enough for the history to fill up and be saved, and for five Prometheus scrapes.
-    let (started, before) = (Instant::now(), cpu_secs());
+    let started = Instant::now();
+    let before = cpu_secs();
     let scrapes = [0; 5].map(|_| {
         sleep(Duration::from_secs(15));
         serve.metrics()
@@ -146,7 +147,8 @@ fn thousand_busy_locks_need_tenth_of_core_and_100_mb() {
     let peak = read_proc("status").split("VmHWM:").nth(1).unwrap().to_owned();
     let megabytes = peak.split_whitespace().next().unwrap().parse::<f64>().unwrap() * 1024.0 / 1e6;
     let total = |name| scrapes[4].get(&format!("leasehold_store_{name}_total"));
-    let (hand_offs, unknown) = (total("hand_offs"), total("unknown_endings"));
+    let hand_offs = total("hand_offs");
+    let unknown = total("unknown_endings");
     println!(
         "{:.1} % of a core, {megabytes:.0} MB, {hand_offs} hand-offs, {unknown} unknown",
         cpu_share * 100.0

@@ -301,8 +301,8 @@ fn force_release_is_rejected_if_holder_changed() {
     let mut inspect = env.dir.leasehold(&["inspect", "order:1", "--json"]);
     let output = inspect.env("LEASEHOLD_URL", env.redis.url()).output().unwrap();
     let lock: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let (host, token) =
-        (format!("Host: {}", serve.address), format!("Authorization: Bearer {TOKEN}"));
+    let host = format!("Host: {}", serve.address);
+    let token = format!("Authorization: Bearer {TOKEN}");
     let release = |holders: &str| {
         let path = format!("/release?name=order%3A1&by=Ann&now=true&holders={holders}");
         serve.send("POST", &path, &[&host, &token]).status
@@ -352,8 +352,8 @@ fn cross_site_requests_are_rejected() {
 fn force_release_requires_allow_release() {
     let env = TestEnv::new();
     let serve = env.serve(&["--token-file", "token"]);
-    let (host, token) =
-        (format!("Host: {}", serve.address), format!("Authorization: Bearer {TOKEN}"));
+    let host = format!("Host: {}", serve.address);
+    let token = format!("Authorization: Bearer {TOKEN}");
     let response = serve.send("POST", "/release", &[&host, &token]);
     assert_eq!(response.status, 403);
     assert!(response.body.contains("--allow-release"), "{response:?}");
@@ -411,7 +411,8 @@ fn event_stream_has_no_timeout() {
     let mut stream = TcpStream::connect(serve.address).unwrap();
     stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
     write!(stream, "GET /events HTTP/1.1\r\nHost: {}\r\n\r\n", serve.address).unwrap();
-    let (started, mut events) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut events = 0;
     // Other connections are closed after 15 s.
     for line in BufReader::new(stream).lines() {
         events += u32::from(line.unwrap().starts_with("data: "));

@@ -13,7 +13,8 @@ use std::process::Command;
 /// Starts nginx as one process. It forwards the `Host` header under `/locks/`, but not `/bare/`.
 fn start_nginx(env: &TestEnv, serve: &ServeProcess) -> (Process, u16) {
     Tool::Nginx.require();
-    let (port, upstream) = (free_port(), serve.address);
+    let port = free_port();
+    let upstream = serve.address;
     let temp_paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temp_paths = temp_paths.map(|name| format!("{name}_temp_path {name};")).concat();
     let config = format!(

@@ -66,7 +66,8 @@ impl Connection {
 
     pub fn send(&mut self, verb: &str, mut request: Value) -> u64 {
         self.last_id += 1;
-        (request["id"], request["do"]) = (json!(self.last_id), json!(verb));
+        request["id"] = json!(self.last_id);
+        request["do"] = json!(verb);
         self.stream.get_mut().write_all(format!("{request}\n").as_bytes()).unwrap();
         self.last_id
     }

@@ -64,7 +64,8 @@ impl Browser {
                 }
             }
         });
-        let (session, errors) = (Value::Null, Vec::new());
+        let session = Value::Null;
+        let errors = Vec::new();
         let mut browser =
             Browser { process, requests: to_browser, messages, last_id: 0, session, errors };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"}));

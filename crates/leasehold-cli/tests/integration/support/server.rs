@@ -34,12 +34,14 @@ impl Server {
     /// Returns the URL of a proxy that drops all requests after one of them has set a lock.
     pub fn url_stalling_after_grant(&self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, port) = (listener.local_addr().unwrap(), self.port());
+        let address = listener.local_addr().unwrap();
+        let port = self.port();
         let has_lock = Arc::new(AtomicBool::new(false));
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let server = TcpStream::connect(("127.0.0.1", port)).unwrap();
-                let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+                let mut from = server.try_clone().unwrap();
+                let mut to = client.try_clone().unwrap();
                 thread::spawn(move || io::copy(&mut from, &mut to));
                 let has_lock = Arc::clone(&has_lock);
                 thread::spawn(move || forward_until_lock(client, server, &has_lock));

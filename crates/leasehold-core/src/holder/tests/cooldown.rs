@@ -15,7 +15,8 @@ fn cooldown_release_is_retried_until_deadline() {
     for (outage, result) in [(TTL / 2, Released::Released), (TTL, Released::Unknown(Fault::Down))] {
         let policy = HoldPolicy { min_hold: TTL * 100, ..HoldPolicy::with_ttl(TTL) };
         let mut sim = TimedHolder::holding(policy);
-        let (deadline, recovery) = (sim.holder.deadline().unwrap(), sim.now + outage);
+        let deadline = sim.holder.deadline().unwrap();
+        let recovery = sim.now + outage;
         sim.handle(Input::Release);
 
         let reported = loop {

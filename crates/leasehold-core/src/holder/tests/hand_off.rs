@@ -90,7 +90,8 @@ fn out_of_order_tokens_are_ignored() {
         sim.handle(Input::HandOn);
         sim.handle(Input::Refresh);
         sim.events();
-        let (renew, spare) = (sim.request(), sim.spare_tokens());
+        let renew = sim.request();
+        let spare = sim.spare_tokens();
         sim.reply_renewed(renew.no, Some((first, 16)), true);
         assert_eq!(sim.spare_tokens(), spare, "a block from {first} on");
     }
@@ -122,7 +123,8 @@ fn fixed_lease_hand_off_gets_new_token_and_full_ttl() {
     sim.advance(HEARTBEAT_INTERVAL);
     sim.handle(Input::HandOn);
     assert_eq!(sim.events(), []);
-    let (renew, sent_at) = (sim.request(), sim.now);
+    let renew = sim.request();
+    let sent_at = sim.now;
     assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 1 });
     sim.advance(HEARTBEAT_INTERVAL / 2);
     sim.reply_renewed(renew.no, Some((8, 1)), true);
@@ -143,7 +145,8 @@ fn full_ttl_ignores_renewal_sent_before_hand_off() {
     sim.handle(Input::HandOn);
     sim.reply_renewed(early.no, Some((8, 1)), false);
     assert_eq!(sim.events(), [], "that renewal predates the hand-off");
-    let (renew, sent_at) = (sim.request(), sim.now);
+    let renew = sim.request();
+    let sent_at = sim.now;
     sim.reply_renewed(renew.no, None, false);
     assert_eq!(sim.events(), [Event::Granted(token(8))]);
     assert_eq!(sim.holder.deadline(), Some(Timing::default().deadline(sent_at, TTL)));
@@ -249,7 +252,8 @@ fn refresh_polls_queue_one_request_at_a_time() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 16);
     assert_eq!(sim.holder.uncontended_at(), Some(sim.now));
     sim.handle(Input::Refresh);
-    let (renew, sent_at) = (sim.request(), sim.now);
+    let renew = sim.request();
+    let sent_at = sim.now;
     assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 0 }, "there are enough");
     sim.handle(Input::Refresh);
     assert_eq!(sim.maybe_request(), None, "one at a time");

@@ -43,7 +43,9 @@ fn token(n: u64) -> Token {
 }
 
 fn params(wait: Wait, policy: HoldPolicy, full_ttl: bool) -> Start {
-    let (claim, want, timing) = (ClaimId::new(1, 2), PermitRequest::MUTEX, Timing::default());
+    let claim = ClaimId::new(1, 2);
+    let want = PermitRequest::MUTEX;
+    let timing = Timing::default();
     Start { claim, want, policy, timing, wait, full_ttl, spare: 0, pause: Duration::ZERO, seed: 3 }
 }
 
@@ -391,7 +393,8 @@ fn renewal_delayed_past_max_hold_is_not_sent() {
 #[test]
 fn renewal_at_third_of_ttl_extends_deadline() {
     let mut sim = TimedHolder::holding(HoldPolicy::with_ttl(TTL));
-    let (granted_at, first) = (sim.now, sim.holder.deadline().unwrap());
+    let granted_at = sim.now;
+    let first = sim.holder.deadline().unwrap();
     sim.advance_to_wake();
     assert!(sim.now.since(granted_at) <= TTL / 3 && sim.now.since(granted_at) >= TTL / 4);
     let renew = sim.request();

@@ -65,7 +65,8 @@ fn other_process_waits_at_most_one_tenure_and_hold() {
     for hold in [1, 5, 30, 100] {
         for join_ms in (0..400).step_by(29) {
             let mut sim = held_with_waiters(20);
-            let (mut joined_at, join_at) = (None, sim.now + ms(join_ms));
+            let mut joined_at = None;
+            let join_at = sim.now + ms(join_ms);
             while sim.holder(1).is_none() {
                 sim.advance(ms(hold));
                 if joined_at.is_none() && sim.now >= join_at {
@@ -139,7 +140,8 @@ fn rejected_claims_are_retried_with_backoff() {
 #[test]
 fn claim_is_withdrawn_when_last_task_leaves() {
     let mut sim = held_with_waiters(0);
-    let (first, second) = (sim.join(1), sim.join(1));
+    let first = sim.join(1);
+    let second = sim.join(1);
     sim.advance(ms(1));
     sim.leave(1, first);
     sim.advance(ms(1));

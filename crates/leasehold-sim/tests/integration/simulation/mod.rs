@@ -96,7 +96,8 @@ fn documented_delays_are_not_violations() {
 fn same_seed_gives_same_run() {
     let digests = || (0..30).map(|seed| run(&CAMPAIGN.scene(seed)).digest()).collect::<Vec<_>>();
 
-    let (first, second) = (digests(), std::thread::spawn(digests).join().unwrap());
+    let first = digests();
+    let second = std::thread::spawn(digests).join().unwrap();
 
     assert_eq!(first, second);
     assert!(first.windows(2).all(|pair| pair[0] != pair[1]));

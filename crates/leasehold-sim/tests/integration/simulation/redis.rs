@@ -91,7 +91,8 @@ fn redlock_server_that_lost_its_data_is_quarantined() {
 
         let history = run_checked(&scene);
 
-        let (lost, granted) = (history.attempts[1].loss.unwrap().0, history.attempts[3].granted());
+        let lost = history.attempts[1].loss.unwrap().0;
+        let granted = history.attempts[3].granted();
         assert!(lost < granted.unwrap(), "{kind:?}");
     }
 }

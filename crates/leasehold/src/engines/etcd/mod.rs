@@ -71,9 +71,11 @@ pub(crate) async fn connect_as(
     let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
     link.session().await.map_err(tag_error)?;
     let runtime = context.runtime().clone();
-    let (leases, lease_cache) = (LeaseTracker::default(), Mutex::default());
-    let (client, timers, in_flight) =
-        (context.client, TimerBudget::new(runtime.now()), AtomicUsize::new(0));
+    let leases = LeaseTracker::default();
+    let lease_cache = Mutex::default();
+    let client = context.client;
+    let timers = TimerBudget::new(runtime.now());
+    let in_flight = AtomicUsize::new(0);
     let store = Etcd { link, prefix, client, runtime, leases, timers, lease_cache, in_flight };
     Ok(RecordEngine::start(store, &context, claims))
 }
@@ -166,7 +168,8 @@ impl Etcd {
         };
         let keep_secs =
             ((duration + MIN_DELETE_DELAY).as_secs_f64().ceil() as u64).next_power_of_two();
-        let (mut lease_cache, now) = (self.lease_cache.lock().await, self.runtime.now());
+        let mut lease_cache = self.lease_cache.lock().await;
+        let now = self.runtime.now();
         if let Some(cached) = lease_cache
             .get(&keep_secs)
             .filter(|cached| now + Duration::from_secs(keep_secs) <= cached.valid_until)
@@ -273,7 +276,8 @@ impl Etcd {
         revision: i64,
         age: Duration,
     ) -> Result<Stored, Error> {
-        let (key, now) = (self.record_key(name.as_str()), leases::now(&self.runtime));
+        let key = self.record_key(name.as_str());
+        let now = leases::now(&self.runtime);
         let Some(record) = kvs.iter().find(|kv| kv.key == key.as_bytes()) else {
             self.leases.forget(name);
             return Ok(Stored::absent());
@@ -308,7 +312,8 @@ fn value_text(kv: &KeyValue) -> Result<&str, Error> {
 }
 
 fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lease: Option<i64>) -> RequestOp {
-    let (lease, ignore_lease) = (lease.unwrap_or(0), lease.is_none());
+    let ignore_lease = lease.is_none();
+    let lease = lease.unwrap_or(0);
     RequestOp {
         operate: Some(Operate::Put(PutRequest {
             key: key.into(),
@@ -335,7 +340,8 @@ impl RecordStore for Etcd {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
-        let (key, sent_at) = (self.record_key(name.as_str()), leases::now(&self.runtime));
+        let key = self.record_key(name.as_str());
+        let sent_at = leases::now(&self.runtime);
         let absent = Compare {
             target: 1,
             key: key.clone().into(),
@@ -374,7 +380,8 @@ impl RecordStore for Etcd {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (key, sent_at) = (self.record_key(name.as_str()), leases::now(&self.runtime));
+        let key = self.record_key(name.as_str());
+        let sent_at = leases::now(&self.runtime);
         let all_keys = prefix_range(&key);
         let exists = Compare {
             result: 1,
@@ -384,7 +391,8 @@ impl RecordStore for Etcd {
             ..Compare::default()
         };
         let next_revision = Some((change.version / TOKENS_PER_WRITE).cast_signed() + 1);
-        let (first, range_end) = (all_keys.key.clone(), all_keys.range_end.clone());
+        let first = all_keys.key.clone();
+        let range_end = all_keys.range_end.clone();
         let unchanged = Compare {
             result: 2,
             target: 2,

@@ -103,7 +103,8 @@ impl EtcdOpener {
         let session = opened.map_err(|status| handshake_error(host, status))?;
         let mut events =
             session.watch(&self.inbox).await.map_err(|status| handshake_error(host, status))?;
-        let (claims, close_guard) = (self.claims.clone(), session.close_token().drop_guard());
+        let claims = self.claims.clone();
+        let close_guard = session.close_token().drop_guard();
         let work = Box::pin(async move {
             let _close_guard = close_guard;
             while let Ok(Some(WatchResponse { canceled: false, events, .. })) =
@@ -123,7 +124,8 @@ impl EtcdOpener {
         let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
             .await
             .map_err(to_error)?;
-        let (claims, ended) = (self.claims.clone(), session.close_token().drop_guard());
+        let claims = self.claims.clone();
+        let ended = session.close_token().drop_guard();
         let work = Box::pin(async move {
             let _close_guard = ended;
             while let Some(message) = stream.recv().await {
@@ -201,8 +203,8 @@ fn tls_setup(url: &StoreUrl) -> Result<AddTls, Error> {
     let verifier = build_verifier(url.ca_file().into(), url.verify, None)?;
     let mut config = ClientTlsConfig::new();
     if let Some((certificate, key)) = url.get("cert").zip(url.get("key")) {
-        let (certificate, key) =
-            (read_file("certificates", certificate)?, read_file("private key", key)?);
+        let certificate = read_file("certificates", certificate)?;
+        let key = read_file("private key", key)?;
         config = config.identity(Identity::from_pem(certificate, key));
     }
     Ok(Box::new(move |endpoint, name| {

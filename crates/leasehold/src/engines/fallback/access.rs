@@ -34,8 +34,8 @@ pub(super) async fn maintain_lease(shared: Arc<Shared>) {
         match step {
             Next::Send(request) => due = shared.send_access(&request).await,
             Next::SleepUntil(at) => {
-                let (sleep, woken) =
-                    (pin!(shared.runtime().sleep_until(at)), pin!(shared.lease_wakeup.notified()));
+                let sleep = pin!(shared.runtime().sleep_until(at));
+                let woken = pin!(shared.lease_wakeup.notified());
                 futures_util::future::select(sleep, woken).await;
             }
         }
@@ -88,7 +88,8 @@ impl Shared {
     /// During a failback, each process gives up its access lease as soon as it holds no lock. The
     /// store can change once the last process has done so.
     fn next_failback_step(&self, state: &mut State, now: Instant, due: Instant) -> Next {
-        let (no_holds, has_waiters) = (self.holds_no_lock(state, now), !state.waiting.is_empty());
+        let no_holds = self.holds_no_lock(state, now);
+        let has_waiters = !state.waiting.is_empty();
         let has_left = state.lease.access(now).is_none();
         if no_holds && (!has_left || (has_waiters && now >= due)) {
             let op = AccessOperation::Join { store: WhichStore::First, either: false };
@@ -118,9 +119,10 @@ impl Shared {
     }
 
     fn access_request(&self, number: u64, op: AccessOperation) -> AccessRequest {
-        let (first, span) =
-            (Arc::clone(&self.params.first_name), self.params.timeouts.access_lease);
-        let (client, history) = (self.context.client, "".into());
+        let first = Arc::clone(&self.params.first_name);
+        let span = self.params.timeouts.access_lease;
+        let client = self.context.client;
+        let history = "".into();
         AccessRequest { client, number, first, wish: op, span, history }
     }
 
@@ -175,14 +177,18 @@ impl Shared {
         let reply = self.call_database(request, self.runtime().now() + DATABASE_TIMEOUT).await;
         let _deferred = DeferEvents::new();
         let mut state = self.state();
-        let (now, timeouts) = (self.runtime().now(), self.params.timeouts);
+        let now = self.runtime().now();
+        let timeouts = self.params.timeouts;
         let mut due = now + timeouts.probe_interval();
         if let Ok(reply) = &reply {
             state.lease.on_reply(request.number, reply, self.params.timing, timeouts.access_lease);
             self.schedule_failback(&mut state, reply);
             match request.operation() {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
-                AccessOperation::Leave => (state.registered_until, due) = (now, now),
+                AccessOperation::Leave => {
+                    state.registered_until = now;
+                    due = now;
+                }
                 _ => state.registered_until = now,
             }
         }
@@ -200,7 +206,8 @@ impl Shared {
     /// Schedules the next failback by the database's clock, which all processes share. A process
     /// that starts during a failback does not take part, so that short commands need not wait.
     fn schedule_failback(&self, state: &mut State, reply: &AccessReply) {
-        let (now, timeouts) = (self.runtime().now(), self.params.timeouts);
+        let now = self.runtime().now();
+        let timeouts = self.params.timeouts;
         if now >= self.failback_end(state) {
             let period = timeouts.recovery_period().as_nanos() as u64;
             state.failback_at = now + Duration::from_nanos(period - reply.now.as_nanos() % period);
@@ -241,7 +248,8 @@ impl Shared {
             return None;
         }
         // The database's clock provides an increasing request number.
-        let (number, op) = (last.now.as_nanos(), AccessOperation::Renew { epoch: last.epoch });
+        let number = last.now.as_nanos();
+        let op = AccessOperation::Renew { epoch: last.epoch };
         Some(AccessRequest { client: DUMMY_CLIENT, ..self.access_request(number, op) })
     }
 
@@ -271,8 +279,8 @@ impl Shared {
 
     /// Returns the error that explains why the process may not use a store now.
     pub(super) fn access_error(&self, state: &State, now: Instant) -> Error {
-        let (first, second) =
-            (self.store_name(WhichStore::First), self.store_name(WhichStore::Second));
+        let first = self.store_name(WhichStore::First);
+        let second = self.store_name(WhichStore::Second);
         let last = match &state.last_reply {
             Err(error) => {
                 let message = format!("the active store is unknown: {second} does not respond");

@@ -125,7 +125,8 @@ impl Shared {
     async fn probe(self: &Arc<Shared>) -> Result<(), Error> {
         let Some(store) = self.first.get() else { return self.open_first().await };
         let started = self.runtime().now();
-        let (client, deadline) = (self.context.client, started + PROBE_TIMEOUT);
+        let client = self.context.client;
+        let deadline = started + PROBE_TIMEOUT;
         if self.context.events.is_read_only() {
             return store.inspect(ResourceName::new("leasehold-look")?, deadline).await.map(drop);
         }

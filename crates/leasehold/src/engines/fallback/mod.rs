@@ -109,8 +109,11 @@ impl FallbackEngine {
             last_reply: Ok(None),
             closed: false,
         };
-        let (first, second, state) = (OnceLock::new(), OnceLock::new(), Mutex::new(state));
-        let (lease_wakeup, health_wakeup) = (Notify::new(), Notify::new());
+        let first = OnceLock::new();
+        let second = OnceLock::new();
+        let state = Mutex::new(state);
+        let lease_wakeup = Notify::new();
+        let health_wakeup = Notify::new();
         let shared = Shared { params, context, first, second, state, lease_wakeup, health_wakeup };
         // Dropping the engine stops the background tasks, even if this future is cancelled.
         let engine = Arc::new(FallbackEngine { shared: Arc::new(shared) });
@@ -398,7 +401,8 @@ impl Shared {
             return waiting.map(|_| Err(Reply::Release(Ok(ReleaseReply::Absent))));
         };
         if matches!(mode, ReleaseMode::Own { .. }) {
-            (sent.may_hold_until, sent.grantable_until) = (self.runtime().now(), None);
+            sent.may_hold_until = self.runtime().now();
+            sent.grantable_until = None;
         }
         let store = sent.store;
         if !state.health.is_up() || self.is_failing_back(state, self.runtime().now()) {
@@ -427,7 +431,8 @@ impl Shared {
         let Some(store) = self.store(which) else {
             return Some(request.refuse(self.state().health.error()));
         };
-        let (claim, reply) = (request.claim, store.send(request)?);
+        let claim = request.claim;
+        let reply = store.send(request)?;
         Some(self.translate_reply(&mut self.state(), which, claim, reply))
     }
 

@@ -27,7 +27,8 @@ impl FallbackParams {
         if self.local_unsafe || second.reach == self.reach {
             return Ok(());
         }
-        let (first, second) = (self.first_name.split(':').next().unwrap_or_default(), second.name);
+        let first = self.first_name.split(':').next().unwrap_or_default();
+        let second = second.name;
         Err(Error::config(format!(
             "{second} cannot stand in for {first}: other hosts do not share it"
         )))

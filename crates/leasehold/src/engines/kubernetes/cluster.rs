@@ -88,7 +88,8 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         Some(_) => return Err(parsed.invalid("lease_names", "literal or hashed")),
     };
     let option = |name| parsed.get(name).map(str::to_owned);
-    let (context, kubeconfig) = (option("context"), option("kubeconfig"));
+    let context = option("context");
+    let kubeconfig = option("kubeconfig");
     let in_cluster = match parsed.get("in_cluster").map(str::to_ascii_lowercase).as_deref() {
         None => None,
         Some("true") if context.is_none() && kubeconfig.is_none() => Some(true),
@@ -98,7 +99,8 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         }
         Some(_) => return Err(parsed.invalid("in_cluster", "true or false")),
     };
-    let (namespace, verify) = (parsed.hosts.clone(), parsed.verify);
+    let namespace = parsed.hosts.clone();
+    let verify = parsed.verify;
     Ok(Address { namespace, context, kubeconfig, in_cluster, verify, lease_names })
 }
 
@@ -161,8 +163,10 @@ impl Cluster {
     ) -> Result<Cluster, Error> {
         let trust = tls::client_config_from_pem(verifier.clone(), None)?;
         let route = HttpRoute { remedies: &REMEDIES, ..HttpRoute::new(trust, &server) };
-        let (base, namespace) = (server.clone(), String::new());
-        let (headers, warnings) = (HeaderMap::new(), Vec::new());
+        let base = server.clone();
+        let namespace = String::new();
+        let headers = HeaderMap::new();
+        let warnings = Vec::new();
         Ok(Cluster { server, base, namespace, route, verifier, headers, credentials, warnings })
     }
 
@@ -175,7 +179,8 @@ impl Cluster {
             return None;
         }
         let mut url = Url::parse(&self.server).ok()?;
-        let (host, authority) = (url.host_str()?.to_owned(), url.authority().to_owned());
+        let host = url.host_str()?.to_owned();
+        let authority = url.authority().to_owned();
         url.set_host(Some(name)).ok()?;
         self.headers.insert(HOST, HeaderValue::try_from(authority).ok()?);
         self.route.host = Some(host.trim_matches(['[', ']']).to_owned());
@@ -208,7 +213,8 @@ fn from_pod(address: &Address, authority: &str, account_dir: &Path) -> Result<Cl
 fn kubectl_mismatch(pod: &Cluster, address: &Address, files: &[PathBuf]) -> Option<ClusterWarning> {
     let kubeconfig = Kubeconfig::read(files).ok()?;
     let context = kubeconfig.context(None).ok()?;
-    let (server, namespace) = (context.cluster.server(), address.namespace_or(context.namespace));
+    let server = context.cluster.server();
+    let namespace = address.namespace_or(context.namespace);
     let url = Url::parse(&server).ok()?;
     let is_same_server = Url::parse(&pod.server).is_ok_and(|pod_url| pod_url == url)
         || url.host_str()?.starts_with("kubernetes.default");
@@ -245,8 +251,8 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
     let verify = if is_insecure { Verify::Nothing } else { address.verify };
     let verifier = tls::build_verifier(roots, verify, name.clone())?;
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
-    (cluster.namespace, cluster.headers) =
-        (address.namespace_or(namespace), context.impersonation_headers()?);
+    cluster.namespace = address.namespace_or(namespace);
+    cluster.headers = context.impersonation_headers()?;
     cluster.route.proxy = entry.get_str("proxy-url").map(parse_proxy).transpose()?;
     if let Some((certificate, key)) =
         user.data_or_file("client-certificate")?.zip(user.data_or_file("client-key")?)
@@ -302,7 +308,8 @@ users:
 
     fn find(url: &str) -> Result<Cluster, Error> {
         let folder = tempfile::tempdir().unwrap();
-        let (file, second_file) = (folder.path().join("config"), folder.path().join("other"));
+        let file = folder.path().join("config");
+        let second_file = folder.path().join("other");
         fs::write(&file, KUBECONFIG).unwrap();
         let second_config =
             "clusters: [{name: two, cluster: {server: 'http://b', proxy-url: 'socks5://p'}}]";
@@ -324,7 +331,8 @@ users:
     #[test]
     fn pod_prefers_own_cluster_and_warns_unless_url_chooses() {
         let folder = tempfile::tempdir().unwrap();
-        let (home, ca) = (folder.path(), include_str!("../../net/tls/test_certificates.pem"));
+        let home = folder.path();
+        let ca = include_str!("../../net/tls/test_certificates.pem");
         fs::create_dir(home.join(".kube")).unwrap();
         let files = [
             (".kube/config", KUBECONFIG),
@@ -377,7 +385,8 @@ users:
     #[test]
     fn certificate_authority_overrides_skip_tls_verify() {
         let folder = tempfile::tempdir().unwrap();
-        let (file, ca_file) = (folder.path().join("config"), folder.path().join("ca.crt"));
+        let file = folder.path().join("config");
+        let ca_file = folder.path().join("ca.crt");
         fs::write(ca_file, include_str!("../../net/tls/test_certificates.pem")).unwrap();
         for (extra, warnings) in [("", 1), (", certificate-authority: ca.crt", 0)] {
             let server = format!("'https://127.0.0.1:1', insecure-skip-tls-verify: true{extra}");

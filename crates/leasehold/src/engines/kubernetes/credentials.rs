@@ -274,8 +274,8 @@ mod tests {
 
     #[tokio::test]
     async fn plugin_token_is_cached_until_it_expires() {
-        let (runtime, folder) =
-            (Runtime::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
+        let runtime = Runtime::with_thread("login").unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let runs = folder.path().join("runs");
         let script = |end: &str| {
             format!(
@@ -293,9 +293,10 @@ mod tests {
 
     #[tokio::test]
     async fn slow_plugin_run_serves_a_later_request() {
-        let (runtime, folder) =
-            (Runtime::with_thread("login").unwrap(), tempfile::tempdir().unwrap());
-        let (runs, gate) = (folder.path().join("runs"), folder.path().join("go"));
+        let runtime = Runtime::with_thread("login").unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let runs = folder.path().join("runs");
+        let gate = folder.path().join("go");
         let plugin = plugin(&format!(
             r#"echo >> {}; until [ -e {} ]; do sleep 0.05; done; echo '{{"status":{{"token":"t7"}}}}'"#,
             runs.display(),
@@ -315,7 +316,8 @@ mod tests {
 
     #[tokio::test]
     async fn valid_token_is_still_used_while_plugin_fails() {
-        let (runtime, plugin) = (Runtime::with_thread("login").unwrap(), plugin("exit 127"));
+        let runtime = Runtime::with_thread("login").unwrap();
+        let plugin = plugin("exit 127");
         let auth = RequestAuth { authorization: Some(Secret::bearer("old")), certificate: None };
         assert_eq!(plugin.token(&runtime).await.unwrap_err().kind(), ErrorKind::Config);
         let expire_at = async |end| {

@@ -77,7 +77,8 @@ async fn check_permissions(api: &Api, denied: Option<Error>) -> Result<Finding, 
     }
     let observed =
         format!("namespace {}: not allowed: {}", api.cluster.namespace, missing.join(", "));
-    let (namespace, user) = (quoted(&api.cluster.namespace), quoted(&user_name(api).await));
+    let namespace = quoted(&api.cluster.namespace);
+    let user = quoted(&user_name(api).await);
     let remedy = format!(
         "kubectl --namespace {namespace} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {namespace} create rolebinding leasehold --role=leasehold --user={user}",
         VERBS.join(",")

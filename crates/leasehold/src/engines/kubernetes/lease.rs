@@ -48,8 +48,10 @@ pub(super) struct Lease {
 impl Lease {
     /// Returns `None` without a numeric `resourceVersion`, which every server sets.
     pub(super) fn parse(lease: &Value) -> Option<Lease> {
-        let (metadata, spec) = (&lease["metadata"], &lease["spec"]);
-        let (annotations, holder) = (&metadata["annotations"], spec["holderIdentity"].as_str());
+        let metadata = &lease["metadata"];
+        let spec = &lease["spec"];
+        let annotations = &metadata["annotations"];
+        let holder = spec["holderIdentity"].as_str();
         let holder = holder.unwrap_or_default().to_owned();
         let annotation = |name: &str| annotations[name].as_str().map(str::to_owned);
         let is_ours = !holder.is_empty() && annotation(HOLDER_KEY).as_ref() == Some(&holder);

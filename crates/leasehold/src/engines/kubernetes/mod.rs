@@ -62,7 +62,8 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         cache: Mutex::default(),
         watches: LeaseWatches::default(),
     });
-    let (cloned, read_only) = (Arc::clone(&shared), context.events.is_read_only());
+    let cloned = Arc::clone(&shared);
+    let read_only = context.events.is_read_only();
     http::open(
         context.runtime(),
         || false,
@@ -163,8 +164,9 @@ impl Namespace {
     /// Converts a lease to the lock's current state. The flag is true if reading the server's clock
     /// would probably make a hold or a queue entry expire sooner.
     fn to_stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
-        let (version, now, times) =
-            (lease.write_number, leases::now(&self.runtime), self.store_times(&lease));
+        let version = lease.write_number;
+        let now = leases::now(&self.runtime);
+        let times = self.store_times(&lease);
         let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
         let result = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
@@ -210,7 +212,8 @@ impl Namespace {
         }
         let is_overdue =
             server_end.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
-        let (text, blocker) = (lease.holder.clone(), Some(Blocker { by: None, lease_left }));
+        let text = lease.holder.clone();
+        let blocker = Some(Blocker { by: None, lease_left });
         (Stored { version: Stored::FOREIGN_VERSION, text, blocker, ..free }, is_overdue)
     }
 
@@ -253,7 +256,8 @@ impl Namespace {
 
     /// Writes a record to the cached lease, or to a new one. Returns `None` on a conflict.
     async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
-        let (cached, object_name) = (self.cache.locked().get(name).cloned(), self.lease_name(name));
+        let cached = self.cache.locked().get(name).cloned();
+        let object_name = self.lease_name(name);
         let path = self.api.leases_path(&format!("/{object_name}"));
         let fields = || with_record(name, text, cached.as_ref(), self.api.http.server_micros());
         let Some(previous) = &cached else {
@@ -342,7 +346,8 @@ impl RecordStore for Kubernetes {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
-        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.runtime));
+        let shared = &self.shared;
+        let sent_at = leases::now(&self.shared.runtime);
         let is_new = !text.is_empty() && !shared.cache.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
             shared.leases.on_write(name, text, write, sent_at);
@@ -352,7 +357,8 @@ impl RecordStore for Kubernetes {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let (shared, sent_at) = (&self.shared, leases::now(&self.shared.runtime));
+        let shared = &self.shared;
+        let sent_at = leases::now(&self.shared.runtime);
         let is_current =
             shared.cache.locked().get(name).is_some_and(|last| last.write_number == change.version);
         let text = shared.leases.add_stamps(name, change.text);
@@ -369,7 +375,8 @@ impl RecordStore for Kubernetes {
     }
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
-        let (shared, name) = (Arc::clone(&self.shared), name.clone());
+        let shared = Arc::clone(&self.shared);
+        let name = name.clone();
         let initial = shared.last_seen(&name);
         Ok(Box::pin(async move {
             // This sends no request: it keeps the watch open and reads its last event.
@@ -380,7 +387,8 @@ impl RecordStore for Kubernetes {
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let (shared, selector) = (&self.shared, LABEL_KEY.replace('/', "%2F"));
+        let shared = &self.shared;
+        let selector = LABEL_KEY.replace('/', "%2F");
         let path = shared.api.leases_path(&format!("?labelSelector={selector}"));
         let ApiResponse::Done(list) = shared.api.call(Method::GET, &path, None).await? else {
             // Even a namespace that does not exist has an empty list.

@@ -31,7 +31,8 @@ pub(super) async fn execute(
 
     let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &name_list(&writes))]);
     let results = session.run_script(vec![unlocked, read.clone()]).await.map_err(batch_error)?;
-    let (unlocked, records) = (parse_names(&results[0])?, parse_records(&results[1])?);
+    let unlocked = parse_names(&results[0])?;
+    let records = parse_records(&results[1])?;
     let is_new = |it: &Statement| {
         it.kind == StatementKind::Create && !records.contains_key(it.name.as_str())
     };
@@ -107,7 +108,8 @@ async fn run_writes(
             records: parse_records(&results[0])?,
         }));
     }
-    let (is_guarded, mut script) = (guard.is_some(), Vec::from_iter(guard));
+    let is_guarded = guard.is_some();
+    let mut script = Vec::from_iter(guard);
     let begin =
         fill(include_str!("sql/begin_batch.sql"), &[("{writable}", WRITABLE), ("{now}", NOW)]);
     script.extend([begin, put_sql(writes)]);
@@ -148,7 +150,8 @@ fn put_sql(writes: &[&Statement]) -> String {
         creates.iter().partition(|it| !it.entry.is_empty());
     let may_create = format!("(body = '' OR {} AND {SAME_FORMAT})", is_one_of(&appends, &others));
     let may_write = case(&swaps, &may_create, |it| {
-        let (version, valid_for) = (it.version / TOKENS_PER_WRITE, it.valid_for_micros());
+        let version = it.version / TOKENS_PER_WRITE;
+        let valid_for = it.valid_for_micros();
         if it.valid_for == Change::NO_LIMIT {
             return format!("version = {version}");
         }

@@ -136,7 +136,8 @@ fn is_tls_error(error: &MyError, cause: std::io::ErrorKind) -> bool {
 
 #[cfg(feature = "tls")]
 fn tls_error(error: &MyError, target: &Target) -> Error {
-    let (roots, identity) = (target.url.ca_file(), target.url.client_cert());
+    let roots = target.url.ca_file();
+    let identity = target.url.client_cert();
     // The driver does not report which file is unusable.
     if let Err(invalid) = crate::net::tls::client_config(roots.into(), target.url.verify, identity)
     {

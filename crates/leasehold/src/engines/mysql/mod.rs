@@ -251,8 +251,8 @@ fn parse_row(row: &Row) -> Result<Stored, Error> {
     let instant = |index| {
         column::<u64>(row, index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)))
     };
-    let (version, token_base) =
-        (column::<u64>(row, 0)? * TOKENS_PER_WRITE, column::<u64>(row, 4)? * TOKENS_PER_WRITE);
+    let version = column::<u64>(row, 0)? * TOKENS_PER_WRITE;
+    let token_base = column::<u64>(row, 4)? * TOKENS_PER_WRITE;
     Ok(Stored {
         version,
         token_base,
@@ -325,7 +325,8 @@ impl MysqlOpener {
 
     /// Connects to the host's first address that responds and accepts writes.
     async fn connect(&self) -> Result<(Conn, ServerSettings), Error> {
-        let (options, endpoint) = (&self.target.with_current_login().await, &self.target.endpoint);
+        let options = &self.target.with_current_login().await;
+        let endpoint = &self.target.endpoint;
         let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
         let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
         let attempts = addresses.into_iter().map(|address| async move {

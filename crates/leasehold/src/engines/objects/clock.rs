@@ -15,7 +15,8 @@ const CONTENT: &str = "Leasehold writes this object to read the clock of the sto
 
 /// Returns a time that the store's clock has just shown, or `None` if the store reports none.
 pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Instant>, Error> {
-    let (store, path) = (&bucket.store, bucket.folder.clone().join(CLOCK_OBJECT));
+    let store = &bucket.store;
+    let path = bucket.folder.clone().join(CLOCK_OBJECT);
     let get = || store.get_opts(&path, GetOptions::default());
     // A conflict or a rate limit means that another client has just written it, which is as good.
     let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {

@@ -118,12 +118,14 @@ impl<T: Send + Sync + 'static> Renewer<T> {
     /// Starts a renewal unless one is running. Returns the deadline until which requests wait for
     /// it, or `None` shortly after a failure.
     fn ensure_renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
-        let (now, mut state) = (self.runtime.now(), self.state.locked());
+        let now = self.runtime.now();
+        let mut state = self.state.locked();
         if state.failed_at.is_some_and(|at| now.since(at) < RETRY_DELAY) {
             return None;
         }
         if state.running.as_ref().is_none_or(|(_, running)| running.has_changed().is_err()) {
-            let ((running_guard, running), renewer) = (watch::channel(()), Arc::clone(self));
+            let (running_guard, running) = watch::channel(());
+            let renewer = Arc::clone(self);
             state.running = Some((now, running));
             self.runtime.spawn(async move {
                 renewer.renew().await;
@@ -141,14 +143,16 @@ impl<T: Send + Sync + 'static> Renewer<T> {
     }
 
     async fn renew(&self) {
-        let (sources, mut first_error) = (self.state.locked().sources.clone(), None);
+        let sources = self.state.locked().sources.clone();
+        let mut first_error = None;
         for source in sources {
             let renewed = Runtime::timeout(RENEWAL_TIMEOUT, source.get_credential()).await;
             let error = match renewed {
                 Some(Ok(credentials)) => {
                     let mut state = self.state.locked();
                     state.last = Some((credentials, self.runtime.now()));
-                    (state.sources, state.failed_at) = (vec![source], None);
+                    state.sources = vec![source];
+                    state.failed_at = None;
                     return self.failure.set(None);
                 }
                 Some(Err(error)) => to_error(&error, self.state.locked().last.is_some()),

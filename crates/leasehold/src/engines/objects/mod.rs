@@ -57,7 +57,8 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let tag_error = |error: Error| error.with_engine(Objects::NAME);
     let bucket = Bucket::new(url, context.runtime()).map_err(tag_error)?;
     let probe = bucket.probe(context.runtime());
-    let (http, read_only) = (Arc::clone(&bucket.http), context.events.is_read_only());
+    let http = Arc::clone(&bucket.http);
+    let read_only = context.events.is_read_only();
     let etags = http::open(context.runtime(), move || http.has_responded(), async move {
         if read_only { probe.check_access().await } else { probe.load_or_run().await }
     })
@@ -66,7 +67,8 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
         _ => error,
     });
-    let (etags, runtime) = (etags.map_err(tag_error)?, context.runtime().clone());
+    let etags = etags.map_err(tag_error)?;
+    let runtime = context.runtime().clone();
     let (leases, clock, versions) = Default::default();
     let objects = Objects { bucket, etags, read_only, runtime, leases, clock, versions };
     let claims = Claims::new(context.events.clone());
@@ -161,7 +163,8 @@ impl Objects {
         let path = self.path(name.as_str());
         match self.bucket.store.put_opts(&path, content.into(), mode.into()).await {
             Ok(put) => {
-                let (tag, is_free) = (put.into(), text.is_empty());
+                let tag = put.into();
+                let is_free = text.is_empty();
                 self.cache_version(name, CachedVersion { write: next, tag, is_free });
                 Ok(Some(next))
             }
@@ -193,7 +196,8 @@ impl Objects {
         let Object { write, record: text, tag, written_at, .. } = object;
         self.cache_version(name, CachedVersion { write, tag, is_free: text.is_empty() });
         let now = leases::now(&self.runtime);
-        let (version, token_base) = (write, write);
+        let version = write;
+        let token_base = write;
         let raw = Stored { version, token_base, time_base: now, now, text, blocker: None };
         let times = self.clock.times(&self.bucket.http, written_at);
         let stored = self.leases.measure_with_clock(name, raw.clone(), times);
@@ -219,14 +223,16 @@ struct Object {
 }
 
 async fn read_object(result: GetResult) -> Result<Object, Error> {
-    let (location, tag) = (result.meta.location.clone(), version_of(&result));
+    let location = result.meta.location.clone();
+    let tag = version_of(&result);
     let written_at = http::from_unix_secs(result.meta.last_modified.timestamp());
     let bytes = result.bytes().await.map_err(to_error)?;
     let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(parse_content)
     else {
         return Err(Error::config(format!("the object {location} is not a lock: delete it")));
     };
-    let (name, record) = (name.to_owned(), record.to_owned());
+    let name = name.to_owned();
+    let record = record.to_owned();
     Ok(Object { write, name, record, tag, written_at })
 }
 
@@ -290,8 +296,8 @@ impl RecordStore for Objects {
             }
         }
 
-        let (sent_at, text) =
-            (leases::now(&self.runtime), self.leases.add_stamps(name, change.text));
+        let sent_at = leases::now(&self.runtime);
+        let text = self.leases.add_stamps(name, change.text);
         if self.cached_version(name).is_some_and(|cached| cached.write == change.version)
             && let Some(write) = self.put(name, &text).await?
         {

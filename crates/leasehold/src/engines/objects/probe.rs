@@ -129,7 +129,8 @@ impl Probe {
                 Err(Error::unavailable("the server does not find an object that it has stored"))
             }
         };
-        let (mut current, mut rejections) = (version().await?, 0);
+        let mut current = version().await?;
+        let mut rejections = 0;
         while rejections < MAX_ATTEMPTS {
             if self.accepts(form.update_mode(current.clone())).await? {
                 return Ok(true);

@@ -111,7 +111,8 @@ impl Profile {
 
 /// Returns the `NAME = VALUE` lines of the section `[wanted]`.
 fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
-    let (mut is_wanted, mut exists) = (false, false);
+    let mut is_wanted = false;
+    let mut exists = false;
     let mut settings = HashMap::new();
     for line in text.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {

@@ -156,7 +156,8 @@ impl Target {
 
     /// Returns the host with the credentials for a new connection.
     pub(super) async fn with_current_login(&self, host: &Host) -> Host {
-        let (fresh, mut host) = (self.credentials.current().await, host.clone());
+        let fresh = self.credentials.current().await;
+        let mut host = host.clone();
         let url_user = host.minimal.get_user().unwrap_or(DEFAULT_USER).to_owned();
         // A different user must not select a different database.
         let database = host.minimal.get_dbname().unwrap_or(&url_user).to_owned();
@@ -287,7 +288,8 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
     let list = |text: Option<&str>| -> Vec<String> {
         text.map(|text| text.split(',').map(str::to_owned).collect()).unwrap_or_default()
     };
-    let (addresses, ports) = (list(addresses), list(parsed.get("port")));
+    let addresses = list(addresses);
+    let ports = list(parsed.get("port"));
     let port_in = |text: &str| host_and_port(text).and_then(|(_, port)| port);
     let url_ports: Vec<Option<u16>> = parsed.hosts.split(',').map(port_in).collect();
     let host = |(index, text): (usize, &str)| {

@@ -85,7 +85,8 @@ pub(crate) async fn diagnose(
 
 /// Other programs also use the option `schema`, so one URL may give two clients different locks.
 fn check_schemas(all: &str, current: &str) -> Finding {
-    let (id, observed) = ("postgres.schema", format!("this URL uses the schema {current}"));
+    let id = "postgres.schema";
+    let observed = format!("this URL uses the schema {current}");
     if !all.contains(',') {
         return Finding::ok(id, "all clients of this database share their locks", observed);
     }
@@ -101,8 +102,11 @@ async fn read_settings(
     read_only: bool,
 ) -> Result<BTreeMap<String, String>, Error> {
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only));
-    let (is_direct, schemas, runtime) = (Arc::default(), OnceLock::new(), runtime.clone());
-    let (target, created) = (Arc::new(target), Default::default());
+    let is_direct = Arc::default();
+    let schemas = OnceLock::new();
+    let runtime = runtime.clone();
+    let target = Arc::new(target);
+    let created = Default::default();
     let opener =
         PgOpener { target, claims, client: 0, listens: true, is_direct, schemas, created, runtime };
     let opener = Arc::new(opener);

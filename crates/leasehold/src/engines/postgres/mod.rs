@@ -65,9 +65,11 @@ pub(crate) async fn connect_with_credentials(
     let claims = Claims::new(context.events.clone());
     let is_direct = Arc::new(AtomicBool::new(false));
     let opener = |listens| {
-        let (target, claims, is_direct) =
-            (Arc::clone(&target), claims.clone(), Arc::clone(&is_direct));
-        let (client, runtime) = (context.client, context.runtime().clone());
+        let target = Arc::clone(&target);
+        let claims = claims.clone();
+        let is_direct = Arc::clone(&is_direct);
+        let client = context.client;
+        let runtime = context.runtime().clone();
         let (schemas, created) = Default::default();
         Arc::new(PgOpener { target, claims, client, listens, is_direct, schemas, created, runtime })
     };
@@ -357,7 +359,8 @@ impl PgOpener {
     }
 
     async fn prepare(&self, client: Client) -> Result<Session, Error> {
-        let (sql, read_only) = (&self.target.sql, self.claims.events.is_read_only());
+        let sql = &self.target.sql;
+        let read_only = self.claims.events.is_read_only();
         let to_error = |error| errors::statement_error(error, sql);
         if !read_only {
             self.prepare_tables(&client).await?;

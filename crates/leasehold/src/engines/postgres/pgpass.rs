@@ -27,7 +27,8 @@ fn match_line(mut line: &str, keys: [&str; 4]) -> Option<String> {
 
 /// Returns the first field, and what follows its colon.
 fn split_field(text: &str) -> (String, Option<&str>) {
-    let (mut chars, mut value) = (text.chars(), String::new());
+    let mut chars = text.chars();
+    let mut value = String::new();
     while let Some(c) = chars.next() {
         match c {
             ':' => return (value, Some(chars.as_str())),

@@ -42,7 +42,8 @@ impl BatchDatabase for PgOpener {
         let mut by_name: FxHashMap<&str, (u8, Stored)> = FxHashMap::default();
         let mut oversized = Vec::new();
         for row in &rows {
-            let (name, outcome) = (row_name(row)?, row.try_get::<_, i8>(0).map_err(column_error)?);
+            let name = row_name(row)?;
+            let outcome = row.try_get::<_, i8>(0).map_err(column_error)?;
             let has_body = row.try_get::<_, Option<&str>>(4).map_err(column_error)?.is_some();
             oversized.extend((!has_body).then_some(name));
             let stored = if has_body { parse_row(row)? } else { Stored::absent() };
@@ -89,7 +90,9 @@ impl PgOpener {
     }
 
     async fn create(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
-        let (name, text, entry) = (statement.name.as_str(), &statement.text, &statement.entry);
+        let name = statement.name.as_str();
+        let text = &statement.text;
+        let entry = &statement.entry;
         let rows = if entry.contains(sql::TIMELINE_MARKER) {
             match self.query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, entry]).await {
                 // Some hosted servers do not disclose their timeline. Nothing was written.
@@ -163,8 +166,8 @@ impl PgOpener {
         let rows = match session.statements.get(index) {
             Some(statement) => session.client.query(statement, values).await,
             None => {
-                let (sql, (_, types)) =
-                    (&self.target.sql.unprepared[index], &self.target.sql.statements[index]);
+                let sql = &self.target.sql.unprepared[index];
+                let (_, types) = &self.target.sql.statements[index];
                 let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
                 session.client.query_typed(sql, &typed).await
             }

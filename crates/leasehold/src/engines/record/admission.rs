@@ -83,7 +83,8 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if a waiting claim may join the queue, or refresh its entry.
     pub(crate) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
-        let (claim, limit) = (request.claim, self.queue_limit(request));
+        let claim = request.claim;
+        let limit = self.queue_limit(request);
         let ahead = record.waiters_before(now, claim);
         let mut claims = self.claims.open();
         let Some(open) = claims.get_mut(&claim) else { return ahead < limit };

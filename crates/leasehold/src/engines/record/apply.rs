@@ -58,8 +58,8 @@ impl<S: RecordStore> Locks<S> {
                 cached = self.load(name).await?;
                 continue;
             }
-            let (text, sent_at) =
-                (self.encode(name, &update.record, &cached.stored), self.runtime.now());
+            let text = self.encode(name, &update.record, &cached.stored);
+            let sent_at = self.runtime.now();
             let mut messages = to_notifications(&update.grants, &update.revoked);
             messages.extend(update.to_retry.iter().copied().map(Notification::retry));
             match self.write(name, &cached.stored, &text, &messages).await? {
@@ -89,7 +89,8 @@ impl<S: RecordStore> Locks<S> {
     }
 
     async fn cached_or_load(&self, requests: &[Request]) -> Result<CachedRecord, Error> {
-        let (name, sent_at) = (&requests[0].resource, self.runtime.now());
+        let name = &requests[0].resource;
+        let sent_at = self.runtime.now();
         let may_overtake_claim = requests.iter().any(|request| {
             matches!(request.operation, Operation::Release(_))
                 && self.claims.open().get(&request.claim).is_some_and(|open| open.lost_reply)
@@ -239,7 +240,8 @@ impl<S: RecordStore> Locks<S> {
         }
         // Times count from the read, so that no time is lost between it and the write. A lease from
         // then on is long enough: its request was sent earlier, or it includes the slack.
-        let (version, time_base) = (stored.version, Some(stored.now));
+        let version = stored.version;
+        let time_base = Some(stored.now);
         let valid_for = Change::NO_LIMIT;
         self.store.swap(name, Change { version, time_base, valid_for, text, notifications }).await
     }
@@ -270,7 +272,8 @@ impl Update {
         cached: &CachedRecord,
         admits: impl Fn(&Record, &Request) -> bool,
     ) -> Update {
-        let (now, mut tokens) = (cached.stored.now, Tokens::of_next_write());
+        let now = cached.stored.now;
+        let mut tokens = Tokens::of_next_write();
         let mut update = Update { record, ..Update::default() };
         for request in requests {
             if tokens.is_used_up() {

@@ -136,7 +136,8 @@ impl<D: BatchDatabase> Batcher<D> {
         let links = Links::new([Arc::clone(&first), Arc::clone(&others), others], runtime, claims);
         let queue = Mutex::new(Queue::new(D::CREATES_CAN_BLOCK));
         let scheduler = Scheduler { queue, request_timed_out: Notify::new() };
-        let (claims, runtime) = (claims.clone(), runtime.clone());
+        let claims = claims.clone();
+        let runtime = runtime.clone();
         Arc::new(Batcher { database: first, scheduler, links, claims, runtime })
     }
 
@@ -169,7 +170,8 @@ impl<D: BatchDatabase> Batcher<D> {
         self: &Arc<Self>,
         mut statement: Statement,
     ) -> Result<Write, Error> {
-        let (mut first_skipped, mut delay) = (None, MIN_RETRY_DELAY);
+        let mut first_skipped = None;
+        let mut delay = MIN_RETRY_DELAY;
         loop {
             let (reply, response) = oneshot::channel();
             let max_batch_size = if D::can_batch(&statement) { MAX_BATCH_SIZE } else { 1 };
@@ -217,7 +219,8 @@ impl<D: BatchDatabase> Batcher<D> {
         use Class::{Blocking, Ordinary, Renewal};
 
         let mut roles = [Role::default(); MAX_CONNECTIONS];
-        let (main, has_many) = (self.main_connection(), self.claims.locks().has_multiple());
+        let main = self.main_connection();
+        let has_many = self.claims.locks().has_multiple();
         roles[main] = Role { classes: &[Renewal, Ordinary, Blocking], may_wait: !has_many };
         if !has_many {
             return roles;
@@ -275,7 +278,8 @@ impl<D: BatchDatabase> Batcher<D> {
     /// Yields while statements keep arriving, so that the tasks that the last batch has woken can
     /// join the next one. A client with a single task expects no more, and does not yield.
     async fn gather(&self) {
-        let (mut last_size, mut idle_yields) = (0, 0);
+        let mut last_size = 0;
+        let mut idle_yields = 0;
         while idle_yields < MAX_IDLE_YIELDS {
             let Some(size) = self.scheduler.queue.locked().incomplete_size() else { return };
             idle_yields = if size > last_size { 0 } else { idle_yields + 1 };

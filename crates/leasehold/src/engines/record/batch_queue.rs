@@ -168,7 +168,8 @@ impl Queue {
     /// that batch ends. Otherwise the first task that a batch wakes would use a whole commit for
     /// its next request, and the other tasks would have to wait for the commit after that.
     fn is_due(&mut self, class: Class) -> bool {
-        let (queued, finished) = (self.by_class[class as usize].len(), self.finished);
+        let queued = self.by_class[class as usize].len();
+        let finished = self.finished;
         queued > 0
             && (class == Class::Renewal
                 || queued >= self.expected_size
@@ -428,7 +429,8 @@ mod tests {
     #[test]
     fn only_one_statement_at_a_time_waits_for_its_row() {
         let mut fixture = Fixture::default();
-        let (first, second) = (fixture.pending("a", ""), fixture.pending("b", ""));
+        let first = fixture.pending("a", "");
+        let second = fixture.pending("b", "");
         fixture.write("c", "");
 
         assert!(fixture.queue.push_solo(first).is_none());

@@ -35,7 +35,8 @@ impl Statement {
     }
 
     pub(crate) fn create(name: &ResourceName, text: &str, entry: &str) -> Statement {
-        let (kind, entry) = (StatementKind::Create, entry.to_owned());
+        let kind = StatementKind::Create;
+        let entry = entry.to_owned();
         Statement { kind, entry, ..Statement::swap(name, Change::new(0, text)) }
     }
 

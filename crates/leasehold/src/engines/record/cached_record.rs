@@ -29,7 +29,9 @@ impl CachedRecord {
 
     /// Returns the record that this client has written to replace this one.
     pub(super) fn after_write(self, version: u64, text: String) -> CachedRecord {
-        let (token_base, time_base, now) = (version, self.stored.now, self.stored.now);
+        let token_base = version;
+        let time_base = self.stored.now;
+        let now = self.stored.now;
         let stored = Stored { version, token_base, time_base, now, text, blocker: None };
         CachedRecord { stored, ..self }
     }
@@ -80,7 +82,8 @@ mod tests {
             for later in [40, 41, 500, 1_039] {
                 let CachedRecord { stored, slack, .. } =
                     cached.clone().extrapolate(at(later)).unwrap();
-                let (earliest, latest) = (stored.now.as_nanos(), (stored.now + slack).as_nanos());
+                let earliest = stored.now.as_nanos();
+                let latest = (stored.now + slack).as_nanos();
                 let actual = (store_ms(later) * 1e6) as u64;
                 assert!((earliest..=latest).contains(&actual), "{actual} in {earliest}..{latest}");
             }

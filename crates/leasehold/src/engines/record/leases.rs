@@ -49,7 +49,8 @@ impl StoreTimes {
     /// passed. A live holder's lease does not, so contenders need not read the store's clock.
     pub(crate) fn is_overdue(&self, stamp: Instant, remaining: Duration) -> bool {
         // A waiter polls again within the maximum heartbeat interval.
-        let (soon, min_gain) = (Duration::from_secs(11), Duration::from_secs(3));
+        let soon = Duration::from_secs(11);
+        let min_gain = Duration::from_secs(3);
         match stamp.since(self.likely_now) {
             Duration::ZERO => !remaining.is_zero(),
             likely_left => likely_left < soon && likely_left + min_gain < remaining,
@@ -99,7 +100,8 @@ impl LeaseTracker {
                 *since = (*since).min(earlier.since);
                 *end = if earlier.id == id { (*end).min(earlier.end) } else { *end };
             }
-            (lease.since, lease.end) = (*since, *end);
+            lease.since = *since;
+            lease.end = *end;
         }
         track(&mut records, name, seen, stored.now);
         reencode(&record, &stored)
@@ -145,7 +147,8 @@ impl LeaseTracker {
         stored: &Stored,
         times: StoreTimes,
     ) -> Option<Stored> {
-        let (mut record, records) = (text::read(stored).ok()?, self.records.locked());
+        let mut record = text::read(stored).ok()?;
+        let records = self.records.locked();
         let seen = records.get(name)?;
         for (id, _, end) in record.leases() {
             if let Some(Stamp::At(expiry)) = find(seen, &id).and_then(|lease| lease.stamp) {
@@ -157,7 +160,8 @@ impl LeaseTracker {
 
     /// Adds the stamps of its unchanged leases to the text of a record that is about to be written.
     pub(crate) fn add_stamps(&self, name: &ResourceName, text: &str) -> String {
-        let (mut stamped, records) = (text.to_owned(), self.records.locked());
+        let mut stamped = text.to_owned();
+        let records = self.records.locked();
         let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
         for (id, ..) in Record::read(text, TIME_ZERO, 1).unwrap_or_default().leases() {
@@ -291,7 +295,9 @@ mod tests {
     }
 
     fn make_stored(text: &str, write: u64, now: Instant) -> Stored {
-        let (version, token_base, text) = (write, write, text.to_owned());
+        let version = write;
+        let token_base = write;
+        let text = text.to_owned();
         Stored { version, token_base, time_base: now, now, text, blocker: None }
     }
 
@@ -326,10 +332,12 @@ mod tests {
         ) -> R {
             let now = Instant::from_nanos((self.now + client as u64 * 1_000_000) * 1_000_000);
             let leases = &self.clients[client].leases;
-            let (name, current) = (Model::name(), make_stored(&self.text, self.version, now));
+            let name = Model::name();
+            let current = make_stored(&self.text, self.version, now);
             // The store truncates its timestamps to 10 ms.
             let stamp = |ms: u64| Instant::from_nanos((ms + 5_000) / 10 * 10_000_000);
-            let (written, store_now) = (Some(stamp(self.written + 10)), stamp(self.now));
+            let written = Some(stamp(self.written + 10));
+            let store_now = stamp(self.now);
             let times = StoreTimes { written, now: store_now, likely_now: store_now + MS(45_000) };
             let current = match self.has_clock {
                 true => leases.measure_with_clock(&name, current, times),
@@ -366,7 +374,9 @@ mod tests {
 
         /// Claims, or renews what the client holds.
         fn request(&mut self, client: usize, delay: u64) {
-            let (claim, want, sent) = (self.claim(client), PermitRequest::MUTEX, self.now);
+            let claim = self.claim(client);
+            let want = PermitRequest::MUTEX;
+            let sent = self.now;
             let terms = LeaseTerms {
                 ttl: MS(TTL),
                 lock_delay: MS(0),
@@ -402,7 +412,8 @@ mod tests {
         fn end_claim(&mut self, client: usize, releases: bool) {
             let claim = self.claim(client);
             let Client { claim: number, sent, holds_until, .. } = &mut self.clients[client];
-            (*number, *holds_until) = (*number + 1, 0);
+            *number = *number + 1;
+            *holds_until = 0;
             sent.clear();
             if releases {
                 let mode = ReleaseMode::Own { keep: MS(0) };
@@ -454,7 +465,8 @@ mod tests {
 
     #[test]
     fn expired_leases_are_forgotten() {
-        let (mut model, leases) = (Model::default(), LeaseTracker::default());
+        let mut model = Model::default();
+        let leases = LeaseTracker::default();
         model.request(0, 0);
         for number in 0..10_000 {
             let name = ResourceName::new(&format!("{number}")).unwrap();

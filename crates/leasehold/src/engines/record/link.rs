@@ -154,7 +154,8 @@ impl<O: Opener> Links<O> {
         runtime: &Runtime,
         claims: &Claims,
     ) -> Links<O> {
-        let (runtime, claims) = (runtime.clone(), claims.clone());
+        let runtime = runtime.clone();
+        let claims = claims.clone();
         Links { openers, links: Default::default(), runtime, claims }
     }
 
@@ -193,7 +194,8 @@ impl<O: Opener> Reconnector<O> {
     }
 
     async fn reconnect_loop(&self) {
-        let (mut delay, mut is_first) = (RETRY_DELAYS[0], true);
+        let mut delay = RETRY_DELAYS[0];
+        let mut is_first = true;
         loop {
             let opened =
                 dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
@@ -208,7 +210,8 @@ impl<O: Opener> Reconnector<O> {
                     if !is_first {
                         self.claims.on_reconnect();
                     }
-                    (delay, is_first) = (RETRY_DELAYS[0], false);
+                    delay = RETRY_DELAYS[0];
+                    is_first = false;
                     let opened_at = self.runtime.now();
                     self.serve(io_task).await;
                     self.state.send_replace(State::Opening);

@@ -207,7 +207,9 @@ impl<S: RecordStore> Locks<S> {
     }
 
     async fn renew(&self, request: &Request, renewal: RenewRequest) -> Result<Vec<Reply>, Error> {
-        let (name, claim, sent_at) = (&request.resource, request.claim, self.runtime.now());
+        let name = &request.resource;
+        let claim = request.claim;
+        let sent_at = self.runtime.now();
         // Take it out of the cache: it is useless if the outcome of this write is unknown.
         let cached = self.claims.open().get_mut(&claim).and_then(|open| open.uncontended.take());
         let renewed = cached.as_ref().and_then(|cached| cached.renew(sent_at, &renewal));
@@ -217,7 +219,8 @@ impl<S: RecordStore> Locks<S> {
             return self.apply_one(request, None).await;
         };
         let text = text::write(&record, base, &ClientLines::new("", &self.own_line(name)));
-        let (version, valid_for) = (*version, *ttl);
+        let version = *version;
+        let valid_for = *ttl;
         let change =
             Change { version, time_base: None, valid_for, text: &text, notifications: &[] };
         match self.store.swap(name, change).await? {
@@ -236,7 +239,8 @@ impl<S: RecordStore> Locks<S> {
     }
 
     async fn release(&self, request: &Request, mode: ReleaseMode) -> Result<Vec<Reply>, Error> {
-        let (claim, sent_at) = (request.claim, self.runtime.now());
+        let claim = request.claim;
+        let sent_at = self.runtime.now();
         let open = self
             .claims
             .open()
@@ -248,7 +252,8 @@ impl<S: RecordStore> Locks<S> {
         else {
             return self.apply_one(request, None).await;
         };
-        let (time_base, valid_for) = (None, Change::NO_LIMIT);
+        let time_base = None;
+        let valid_for = Change::NO_LIMIT;
         let change = Change { version, time_base, valid_for, text: "", notifications: &[] };
         match self.store.swap(&request.resource, change).await? {
             Write::Done(_) => Ok(vec![Reply::Release(Ok(ReleaseReply::Released))]),

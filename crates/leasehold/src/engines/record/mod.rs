@@ -90,8 +90,10 @@ impl<S: RecordStore> RecordEngine<S> {
             client_line,
             rtt: Default::default(),
         };
-        let (queues, idle, sweeper, poller) =
-            (Mutex::default(), Notify::new(), Sweeper::default(), Poller::default());
+        let queues = Mutex::default();
+        let idle = Notify::new();
+        let sweeper = Sweeper::default();
+        let poller = Poller::default();
         let shared =
             Shared { locks, queues, idle, sweeper, poller, is_probing: Default::default() };
         Arc::new(RecordEngine { shared: Arc::new(shared) })
@@ -103,7 +105,8 @@ impl<S: RecordStore> RecordEngine<S> {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (runtime, future) = (self.shared.locks.runtime.clone(), op(Arc::clone(&self.shared)));
+        let runtime = self.shared.locks.runtime.clone();
+        let future = op(Arc::clone(&self.shared));
         let task = self.shared.locks.runtime.spawn_with_output(async move {
             let result = runtime
                 .timeout_at(deadline, future)
@@ -118,7 +121,8 @@ impl<S: RecordStore> RecordEngine<S> {
 impl<S: RecordStore> Engine for RecordEngine<S> {
     fn capabilities(&self) -> Capabilities {
         let push = self.shared.locks.store.notifies();
-        let (one_token_order, max_heartbeat) = (S::ONE_TOKEN_ORDER, S::MAX_HEARTBEAT_INTERVAL);
+        let one_token_order = S::ONE_TOKEN_ORDER;
+        let max_heartbeat = S::MAX_HEARTBEAT_INTERVAL;
         let with_queue = Capabilities::with_queue(S::NAME, Reach::Network);
         Capabilities {
             permits: true,
@@ -174,7 +178,8 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
 
     fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.run(deadline, |shared| async move {
-            let (mut inspections, mut after) = (Vec::new(), String::new());
+            let mut inspections = Vec::new();
+            let mut after = String::new();
             loop {
                 let records = shared.locks.store.list(&after).await?;
                 let Some((last, _)) = records.last() else { break };
@@ -226,7 +231,8 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         }
         // The deadline is enforced inside, where a timeout also checks the connection.
         self.run(Instant::FAR, move |shared| async move {
-            let (runtime, locks) = (&shared.locks.runtime, &shared.locks);
+            let runtime = &shared.locks.runtime;
+            let locks = &shared.locks;
             let result = runtime.timeout_at(deadline, locks.access(request)).await;
             result.unwrap_or_else(|| {
                 // No other request may come along to detect a dead connection for a long time.
@@ -294,7 +300,8 @@ impl<S: RecordStore> Shared<S> {
 
     /// Executes requests for one name. Returns the replies to a non-empty prefix of them.
     async fn execute(self: &Arc<Self>, requests: &[Request]) -> Vec<Reply> {
-        let (runtime, first) = (&self.locks.runtime, &requests[0]);
+        let runtime = &self.locks.runtime;
+        let first = &requests[0];
         let now = runtime.now();
         if now >= first.deadline {
             let expired = Error::unavailable("the request timed out before it was sent");
@@ -332,7 +339,8 @@ impl<S: RecordStore> Shared<S> {
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
                 // Do not append its next request: on a store that is too slow to reply, no client
                 // would ever compact the record.
-                (open.lost_reply, open.requested_at) = (true, None);
+                open.lost_reply = true;
+                open.requested_at = None;
             }
             open.is_granted |= is_grant(&reply);
             let is_blocked = std::mem::take(&mut open.blocked_by_foreign);

@@ -53,7 +53,8 @@ impl Poller {
         if !entry.waiters.contains(&claim) {
             entry.waiters.push(claim);
             // The claim may have been granted before it was added here.
-            (entry.version, entry.due) = (0, Instant::from_nanos(0));
+            entry.version = 0;
+            entry.due = Instant::from_nanos(0);
             self.waiter_added.notify_one();
         }
         must_start
@@ -137,7 +138,8 @@ impl Poller {
         let mut records = self.records.locked();
         let Some(entry) = records.get_mut(name) else { return Vec::new() };
         if stored.blocker.is_some() {
-            (entry.version, entry.interval) = (stored.version, polling.base);
+            entry.version = stored.version;
+            entry.interval = polling.base;
             return Vec::new();
         }
         let Ok(record) = text::read(stored) else { return Vec::new() };
@@ -167,7 +169,8 @@ mod tests {
 
     #[test]
     fn only_one_task_polls_when_last_waiter_is_replaced() {
-        let (poller, name) = (Poller::default(), ResourceName::new("a").unwrap());
+        let poller = Poller::default();
+        let name = ResourceName::new("a").unwrap();
         let [one, two, three] = [1, 2, 3].map(|number| ClaimId::new(1, number));
         assert!(poller.add_waiter(one, &name));
         poller.remove_waiter(one, &name);

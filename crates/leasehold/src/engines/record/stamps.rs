@@ -33,7 +33,8 @@ pub(crate) fn read(text: &str) -> impl Iterator<Item = (LeaseId, Stamp)> {
 
 fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
     let mut fields = line.split(' ');
-    let (kind, claim) = (fields.next()?, fields.next()?.parse().ok()?);
+    let kind = fields.next()?;
+    let claim = fields.next()?.parse().ok()?;
     let token = match fields.next()? {
         "-" => None,
         token => Some(Token::new(0, token.parse().ok()?)?),

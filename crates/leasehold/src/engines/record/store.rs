@@ -226,7 +226,9 @@ impl Stored {
     pub(crate) const FOREIGN_VERSION: u64 = u64::MAX;
 
     pub(crate) fn absent() -> Stored {
-        let (version, token_base, text) = (0, 0, String::new());
+        let version = 0;
+        let token_base = 0;
+        let text = String::new();
         Stored { version, token_base, time_base: TIME_ZERO, now: TIME_ZERO, text, blocker: None }
     }
 }
@@ -305,7 +307,8 @@ impl Notification {
     /// Parses a message with its token. `None` if it is malformed or from a newer version.
     pub(crate) fn parse(text: &str) -> Option<Event> {
         let mut fields = text.split(' ');
-        let (kind, claim) = (fields.next()?, fields.next()?.parse().ok()?);
+        let kind = fields.next()?;
+        let claim = fields.next()?.parse().ok()?;
         match kind {
             "g" => {
                 let bound = LeaseSpan::FromClaim(ReqNo(fields.next()?.parse().ok()?));

@@ -41,7 +41,8 @@ struct Reading {
 impl StoreClock {
     /// Returns the times for a record that the store has timestamped with `written`.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
-        let (now, date) = (http.runtime().now(), http.server_time());
+        let now = http.runtime().now();
+        let date = http.server_time();
         let last = *self.last_reading.locked();
         let recent = |max_age| last.filter(|reading| now.since(reading.seen_at) < max_age);
         // No lease may expire early because this client's clock runs fast, or because the store's
@@ -82,7 +83,8 @@ impl StoreClock {
         };
         let date_ahead =
             Some(http.server_time().since(stamp)).filter(|ahead| *ahead > MAX_STAMP_ERROR);
-        let (seen_at, date_ahead) = (http.runtime().now(), date_ahead.unwrap_or_default());
+        let seen_at = http.runtime().now();
+        let date_ahead = date_ahead.unwrap_or_default();
         *self.last_reading.locked() = Some(Reading { stamp, seen_at, date_ahead });
     }
 }
@@ -100,7 +102,8 @@ pub(crate) fn diagnose(
             .means("A dead holder's lock goes only to a client that waits for a full TTL. Earlier versions of Leasehold take a live holder's lock.")
             .remedy("Let the proxy pass the store's response through unchanged.");
     };
-    let (ahead, behind) = (http.server_time().since(stamp), stamp.since(http.server_time()));
+    let ahead = http.server_time().since(stamp);
+    let behind = stamp.since(http.server_time());
     let direction = if ahead.is_zero() { "behind" } else { "ahead of" };
     let seconds = ahead.max(behind).as_secs();
     let observed = format!("the Date header is {seconds} s {direction} the store's clock");

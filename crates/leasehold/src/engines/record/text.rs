@@ -77,7 +77,8 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
         let holders = vec![ClaimInfo { foreign, lease_left, ..ClaimInfo::default() }];
         return Ok(Inspection { holders, ..Inspection::free(resource) });
     }
-    let (record, clients) = (read(stored)?, ClientLines::new(&stored.text, ""));
+    let record = read(stored)?;
+    let clients = ClientLines::new(&stored.text, "");
     let view = record.view(stored.now);
     let stored_client = |line: &str| StoredClient::from_json(read_line(line)?.1.as_bytes());
     let clients: BTreeMap<u64, StoredClient> =

@@ -84,7 +84,8 @@ impl RedisEngine {
     ) -> Result<Arc<RedisEngine>, Error> {
         let with_name = |error: Error| error.with_engine(NAME);
         let url = &clean_url(url).map_err(with_name)?;
-        let (inbox, permits_context) = (NodeEventInbox::default(), context.clone());
+        let inbox = NodeEventInbox::default();
+        let permits_context = context.clone();
         let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
             let seeds = Cluster::parse_url(url, &options).map_err(with_name)?;
             let space = seeds[0].space.clone();
@@ -92,8 +93,8 @@ impl RedisEngine {
             (space, Servers::Cluster(Cluster::new(seeds, client)))
         } else {
             let target = Target::parse(url, &options).map_err(with_name)?;
-            let (read_only, shown_url) =
-                (context.events.is_read_only(), Url::parse(url).redacted());
+            let read_only = context.events.is_read_only();
+            let shown_url = Url::parse(url).redacted();
             let target =
                 Target { read_only, may_batch: true, redacted_url: Some(shown_url), ..target };
             let client = inbox.client_context(&target.space, &context, |_| false);
@@ -151,7 +152,8 @@ impl Engine for RedisEngine {
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
-        let (locks, name) = (Arc::clone(&self.locks), resource.clone());
+        let locks = Arc::clone(&self.locks);
+        let name = resource.clone();
         Box::pin(async move {
             lock::inspect::inspect_lock(&locks, resource, deadline)
                 .await

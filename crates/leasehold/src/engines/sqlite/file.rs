@@ -178,7 +178,8 @@ fn default_dir_error(error: io::Error, directory: &Path) -> Error {
         IoKind::NotFound => ErrorKind::Config,
         _ => return io_error(error, directory),
     };
-    let (directory, variables) = (directory.display(), user_paths::STATE_VARIABLES);
+    let directory = directory.display();
+    let variables = user_paths::STATE_VARIABLES;
     Error::new(kind, format!("{directory} cannot be created: set {variables} or a URL"))
         .caused_by(error)
 }
@@ -214,7 +215,8 @@ fn check_file_system(kind: &FileSystem, directory: &Path) -> Result<(), Error> {
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     match files::canonical(path) {
         Err(error) if error.kind() == IoKind::NotFound => {
-            let (parent, name) = (path.parent(), path.file_name());
+            let parent = path.parent();
+            let name = path.file_name();
             let (Some(parent), Some(name)) = (parent, name) else { return Err(error) };
             Ok(files::canonical(parent)?.join(name))
         }

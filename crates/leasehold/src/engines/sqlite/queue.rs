@@ -59,7 +59,9 @@ impl JobQueue {
     /// Returns `first` and the requests that share its transaction, grouped by lock. None of them
     /// overtakes a read or a close.
     pub(super) fn take_batch(&mut self, first: Request) -> Vec<Vec<Request>> {
-        let (now, mut locks, mut deferred) = (self.runtime.now(), vec![vec![first]], Vec::new());
+        let now = self.runtime.now();
+        let mut locks = vec![vec![first]];
+        let mut deferred = Vec::new();
         for _ in 0..MAX_BATCH_SIZE {
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= now => job.reject(timeout_error(), &self.events),
@@ -186,7 +188,8 @@ mod tests {
             place_margin: second,
         };
         let send = |serial, operation| {
-            let (name, claim) = (ResourceName::new("a").unwrap(), ClaimId::new(1, serial));
+            let name = ResourceName::new("a").unwrap();
+            let claim = ClaimId::new(1, serial);
             sender.send(Job::Request(Request::new(name, claim, terms, operation))).unwrap();
         };
         let heartbeat =

@@ -50,7 +50,8 @@ impl ReadOnlyEngine {
         empty: T,
         query: impl Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T> + Send + 'static,
     ) -> EngineFuture<T> {
-        let (reader, (reply, receiver)) = (self.clone(), oneshot::channel());
+        let reader = self.clone();
+        let (reply, receiver) = oneshot::channel();
         // If no thread can be started, the sender is dropped, which fails the future.
         let _ = Runtime::thread("leasehold-sqlite", move || {
             let result = reader.read(deadline, &query).map(|result| result.unwrap_or(empty));

@@ -87,13 +87,14 @@ impl Transaction<'_> {
         rule: impl Fn(&mut Record, Instant, &mut Tokens) -> T,
     ) -> Result<T> {
         let requesters: Vec<ClaimId> = requests.iter().map(|request| request.claim).collect();
-        let (now, last_token) =
-            (to_instant(self.local.now), self.rows.last_token(self.wall_micros)?);
+        let now = to_instant(self.local.now);
+        let last_token = self.rows.last_token(self.wall_micros)?;
         let mut size = 2 * requests.len() as u32 + 8;
         loop {
             let window = QueueWindow::read(self.rows, resource.as_str(), size, &requesters)?;
             let lock = self.read_lock(resource.as_str(), window)?;
-            let (mut record, mut tokens) = (lock.record.clone(), Tokens::after(last_token));
+            let mut record = lock.record.clone();
+            let mut tokens = Tokens::after(last_token);
             let result = rule(&mut record, now, &mut tokens);
             if !lock.waiters.is_sufficient(&record, now, &requesters) {
                 size = size.saturating_mul(8);
@@ -110,7 +111,8 @@ impl Transaction<'_> {
 
     /// Reads the holders of a lock, and notes when this boot first saw the rows of another boot.
     fn read_lock<'r>(&self, resource: &'r str, waiters: QueueWindow) -> Result<LockRows<'r>> {
-        let (rows, local) = (self.rows, self.local);
+        let rows = self.rows;
+        let local = self.local;
         let holders = rows.holders(resource)?;
         for row in &holders {
             if let Remaining::Unseen(_) = row.row_remaining(local) {
@@ -191,12 +193,15 @@ impl Transaction<'_> {
     }
 
     fn updated_holder(&self, row: &HolderRow, new: &HoldEntry, capacity: u32) -> HolderRow {
-        let (permits, token, state) = (new.permits, new.token, new.state());
+        let permits = new.permits;
+        let token = new.token;
+        let state = new.state();
         let mut row = HolderRow { permits, capacity, token, state, ..row.clone() };
         // A lease from another boot keeps the times of that boot's clock.
         if row.origin.is_from(self.local) {
             row.expires_at = instant_nanos(new.lease_end);
-            (row.ttl, row.lock_delay) = (row.expires_at - self.local.now, to_nanos(new.lock_delay));
+            row.ttl = row.expires_at - self.local.now;
+            row.lock_delay = to_nanos(new.lock_delay);
         }
         row
     }
@@ -207,7 +212,8 @@ impl Transaction<'_> {
         record: &Record,
         requests: &[Request],
     ) -> Result<()> {
-        let (mut next, hides_note) = (0, record.hides_note());
+        let mut next = 0;
+        let hides_note = record.hides_note();
         for (row, old) in lock.waiters.rows.iter().zip(&lock.record.places) {
             let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
             let Some(new) = record.places.get(next).filter(is_same) else {

@@ -164,7 +164,8 @@ impl WaiterRow {
     }
 
     fn from_row(row: &Row<'_>) -> Result<WaiterRow> {
-        let (permits, capacity): (u32, u32) = (row.get(3)?, row.get(4)?);
+        let permits: u32 = row.get(3)?;
+        let capacity: u32 = row.get(4)?;
         let is_hidden = permits > capacity;
         Ok(WaiterRow {
             resource: row.get(0)?,

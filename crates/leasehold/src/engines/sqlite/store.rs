@@ -112,7 +112,8 @@ impl Store {
         let wall = self.runtime.wall_micros().min(Token::MAX_COUNTER / 2);
         let wall_micros = i64::try_from(wall).expect("half of 2^53 is a positive i64");
         let sweep = &mut std::mem::take(&mut self.sweep);
-        let (client_info, labels) = (self.client_info.clone(), self.labels.clone());
+        let client_info = self.client_info.clone();
+        let labels = self.labels.clone();
         let result = self.transact(TransactionMode::Write, back_off, &mut |rows, local| {
             sweep.run(rows, local)?;
             body(&Transaction {
@@ -143,7 +144,8 @@ impl Store {
     ) -> Result<T, Error> {
         let mut reopens = 0;
         loop {
-            let (runtime, boot) = (self.runtime.clone(), self.boot.clone());
+            let runtime = self.runtime.clone();
+            let boot = self.boot.clone();
             let local = || LocalClient { boot: &boot, now: now(&runtime) };
             match self.ensure_open()?.attempt(mode, &local, body) {
                 Ok(value) => return Ok(value),

@@ -27,7 +27,8 @@ impl QueueWindow {
         requesters: &[ClaimId],
     ) -> Result<QueueWindow> {
         let mut waiters = rows.first_waiters(resource, size)?;
-        let (front_len, last) = (waiters.len(), waiters.last().map_or(0, |row| row.arrival));
+        let front_len = waiters.len();
+        let last = waiters.last().map_or(0, |row| row.arrival);
         if front_len < size as usize {
             return Ok(QueueWindow { rows: waiters, last_arrival: last, front_len: None });
         }

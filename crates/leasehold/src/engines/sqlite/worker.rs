@@ -99,7 +99,8 @@ impl Worker {
     ) -> Result<Worker, Error> {
         let Context { world: runtime, client, events, .. } = context;
         let queue = JobQueue::new(runtime.clone(), events.clone(), jobs);
-        let (claims, next_check) = (BTreeSet::new(), Instant::from_nanos(0));
+        let claims = BTreeSet::new();
+        let next_check = Instant::from_nanos(0);
         let mut notifier = Notifier { runtime, client, events, claims, sockets: None, next_check };
         notifier.connect(&store)?;
         Ok(Worker { queue, store, notifier })
@@ -161,7 +162,8 @@ impl Worker {
     fn execute_requests(&mut self, locks: Vec<Vec<Request>>) {
         let Worker { queue, store, notifier } = self;
         let deadlines = locks.iter().flatten().map(|request| request.deadline);
-        let (deadline, mut tries) = (deadlines.fold(Instant::FAR, Instant::min), 0);
+        let deadline = deadlines.fold(Instant::FAR, Instant::min);
+        let mut tries = 0;
         let mut back_off = || queue.back_off(deadline, &mut tries);
         let execute = |transaction: &Transaction<'_>| {
             locks.iter().map(|lock| transaction.execute(lock)).collect::<Result<Vec<_>, _>>()

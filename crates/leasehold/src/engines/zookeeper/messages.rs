@@ -102,7 +102,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn stat(&mut self) -> Stat {
-        let (_czxid, mzxid, _ctime, mtime) = (self.long(), self.long(), self.long(), self.long());
+        let _czxid = self.long();
+        let mzxid = self.long();
+        let _ctime = self.long();
+        let mtime = self.long();
         let version = self.int();
         self.take(32);
         Stat { mzxid, mtime, version }

@@ -173,7 +173,8 @@ impl Zookeeper {
         connection: &Connection,
     ) -> Stored {
         let age = connection.clock.age(&stat, &self.runtime);
-        let (version, now) = (self.cache_version(name, &stat), leases::now(&self.runtime));
+        let version = self.cache_version(name, &stat);
+        let now = leases::now(&self.runtime);
         let stored =
             Stored { version, token_base: version, time_base: now, now, text, blocker: None };
         // The server rounds its clock down to milliseconds.
@@ -275,7 +276,8 @@ impl RecordStore for Zookeeper {
             return self.put(name, count, change).await;
         }
         let connection = self.link.session().await?;
-        let (path, sent_at) = (self.path(name.as_str()), leases::now(&self.runtime));
+        let path = self.path(name.as_str());
+        let sent_at = leases::now(&self.runtime);
         let created = connection.session.create(&path, text, &connection.acl, 0);
         let (created, node) = join(created, connection.session.read(&path, false)).await;
         match created {

@@ -138,8 +138,8 @@ impl ZookeeperOpener {
         if encrypted {
             return Err(Error::unsupported("TLS needs the feature tls, which this build lacks"));
         }
-        let (root, last_zxid) =
-            (format!("{}/leasehold", servers.path), Arc::new(AtomicI64::new(0)));
+        let root = format!("{}/leasehold", servers.path);
+        let last_zxid = Arc::new(AtomicI64::new(0));
         Ok(ZookeeperOpener {
             servers,
             #[cfg(feature = "tls")]
@@ -206,7 +206,8 @@ impl ZookeeperOpener {
         let prepared = drive(self.prepare(session.clone()), &mut io_task).await;
         let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
         let connection = prepared.map_err(|failure| to_error(failure).with_server(host))?;
-        let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
+        let claims = self.claims.clone();
+        let inbox = connection.inbox.clone();
         let work = async move {
             let Some(inbox) = inbox else { return io_task.await };
             select(io_task, pin!(listen(&session, &inbox, &changed, &claims))).await;

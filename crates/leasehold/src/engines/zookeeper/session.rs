@@ -187,14 +187,16 @@ impl Session {
                 .bytes(data)
                 .int(*version);
         }
-        let (written, count) =
-            (self.send(opcode::MULTI, message.int(-1).flag(true).int(-1)), writes.len());
+        let written = self.send(opcode::MULTI, message.int(-1).flag(true).int(-1));
+        let count = writes.len();
         async move {
             let reply = written.await.map_err(|error| (0, error))?;
             let mut reader = Reader(&reply);
             let mut last = Err((0, ZooKeeperError::ConnectionLost));
             for index in 0..count {
-                let (op, _, _) = (reader.int(), reader.flag(), reader.int());
+                let op = reader.int();
+                let _is_last = reader.flag();
+                let _error = reader.int();
                 if op == opcode::WRITE {
                     last = Ok(reader.stat());
                     continue;
@@ -247,10 +249,14 @@ impl SessionIo {
             self.runtime.timeout_at(self.runtime.now() + timeout, read_message(input)).await
         {
             let mut reader = Reader(&message);
-            let (xid, zxid, error) = (reader.int(), reader.long(), reader.int());
+            let xid = reader.int();
+            let zxid = reader.long();
+            let error = reader.int();
             match xid {
                 WATCH_EVENT_XID => {
-                    let (_kind, _state, path) = (reader.int(), reader.int(), reader.text());
+                    let _kind = reader.int();
+                    let _state = reader.int();
+                    let path = reader.text();
                     if !self.subscribers.notify(&path) {
                         self.changed.notify_one();
                     }

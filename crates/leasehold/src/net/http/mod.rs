@@ -42,7 +42,8 @@ pub(crate) struct HttpRoute {
 impl HttpRoute {
     /// `server` is the URL of the service, or empty if that is in a cloud.
     pub(crate) fn new(tls: TlsConfig, server: &str) -> HttpRoute {
-        let (is_local, remedies) = (is_local(server), &Remedies::IN_URL);
+        let is_local = is_local(server);
+        let remedies = &Remedies::IN_URL;
         HttpRoute { tls, is_local, proxy: None, host: None, remedies }
     }
 }
@@ -107,7 +108,8 @@ impl Http {
     /// Records that a write was rejected with 429. If that came with `Retry-After`, the limit
     /// applies to all requests, and the pause already respects it.
     pub(crate) fn record_write_limit(&self) {
-        let (now, mut state) = (self.runtime.now(), self.state.locked());
+        let now = self.runtime.now();
+        let mut state = self.state.locked();
         if state.paused_until <= now {
             state.write_limit_until = now + Duration::from_secs(300);
         }
@@ -128,7 +130,8 @@ impl Http {
 
     /// Records the `Date`, `Server` and `Retry-After` headers of a response.
     pub(crate) fn on_response(&self, status: StatusCode, headers: &HeaderMap) {
-        let (now, mut state) = (self.runtime.now(), self.state.locked());
+        let now = self.runtime.now();
+        let mut state = self.state.locked();
         if let Some(date) =
             header_text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
         {
@@ -205,7 +208,8 @@ impl Http {
     /// Returns the server's time in µs since 1970. `Date` only has whole seconds, so this host's
     /// clock supplies the fraction if it agrees.
     pub(crate) fn server_micros(&self) -> u64 {
-        let (wall, date) = (self.runtime.wall_micros(), self.state.locked().last_date);
+        let wall = self.runtime.wall_micros();
+        let date = self.state.locked().last_date;
         let Some((date, received)) =
             date.and_then(|(date, received)| Some((u64::try_from(date).ok()?, received)))
         else {

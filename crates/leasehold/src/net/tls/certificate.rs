@@ -141,7 +141,8 @@ mod tests {
     fn validity_and_common_name_are_parsed() {
         let der = &certificates()[0];
         let cert = X509::parse(der).unwrap();
-        let (first, last) = (1798247786, 1798247786 + 10_000 * 86_400);
+        let first = 1798247786;
+        let last = 1798247786 + 10_000 * 86_400;
 
         let valid = [first - 1, first, last, last + 1].map(|second| cert.is_valid_at(second));
         assert_eq!(valid, [false, true, true, false]);

@@ -91,14 +91,16 @@ impl CertificateVerifier {
             let mut trusted = self.trusted.iter().filter_map(|trusted| X509::parse(trusted));
             trusted.any(|root| self.has_issued(&root, last, count))
         };
-        let (mut last, mut count) = (certificate, 0);
+        let mut last = certificate;
+        let mut count = 0;
         // A server sends each certificate before that of its issuer.
         for next in intermediates.iter().filter_map(|next| X509::parse(next)) {
             if is_signed(&last, count) {
                 return true;
             }
             if next.is_valid_at(now) && self.has_issued(&next, &last, count) {
-                (last, count) = (next, count + 1);
+                last = next;
+                count = count + 1;
             }
         }
         is_signed(&last, count)
@@ -142,7 +144,8 @@ impl ServerCertVerifier for CertificateVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         let verified = ParsedCertificate::try_from(cert).and_then(|parsed| {
-            let (roots, algorithms) = (&self.authorities, self.algorithms.all);
+            let roots = &self.authorities;
+            let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 roots,

@@ -102,7 +102,8 @@ impl Metrics {
 
     fn for_group(&self, group: SharedString) -> Arc<Instruments> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        let (found, full) = (groups.get(&group).cloned(), groups.len() >= MAX_GROUPS - 1);
+        let found = groups.get(&group).cloned();
+        let full = groups.len() >= MAX_GROUPS - 1;
         drop(groups);
         found.unwrap_or_else(|| {
             self.add_group(if full { SharedString::const_str(OVERFLOW_GROUP) } else { group })

@@ -127,7 +127,8 @@ pub(crate) fn create_file(path: &Path) -> io::Result<File> {
 fn chown_to_parent_owner(file: impl AsFd, path: &Path) {
     let Some(Ok(owner)) = path.parent().map(fs::metadata) else { return };
     if geteuid().is_root() && owner.uid() != 0 {
-        let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+        let user = Uid::from_raw(owner.uid());
+        let group = Gid::from_raw(owner.gid());
         // Some containers do not permit this. The files then stay owned by root.
         fchown(file, Some(user), Some(group)).ok();
     }
@@ -135,7 +136,8 @@ fn chown_to_parent_owner(file: impl AsFd, path: &Path) {
 
 /// Denies other users access. Returns false if it is not a directory, or belongs to another user.
 pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
-    let (metadata, euid) = (fs::symlink_metadata(directory)?, geteuid());
+    let metadata = fs::symlink_metadata(directory)?;
+    let euid = geteuid();
     if !metadata.is_dir() || !(euid.is_root() || metadata.uid() == euid.as_raw()) {
         return Ok(false);
     }
@@ -155,7 +157,9 @@ pub(crate) fn user_and_group() -> Option<(u32, u32)> {
 #[cfg(feature = "diagnose")]
 pub(crate) fn ownership(path: &Path) -> Option<crate::runtime::disk::Ownership> {
     let metadata = fs::symlink_metadata(path).ok()?;
-    let (user, group, mode) = (metadata.uid(), metadata.gid(), metadata.mode());
+    let user = metadata.uid();
+    let group = metadata.gid();
+    let mode = metadata.mode();
     Some(crate::runtime::disk::Ownership { user, group, mode })
 }
 

@@ -48,8 +48,9 @@ impl SocketDir {
     }
 
     pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, DatagramReceiver)> {
-        let (socket, mut secret, path) =
-            (bind_loopback()?, SocketSecret::default(), self.path.join(name));
+        let socket = bind_loopback()?;
+        let mut secret = SocketSecret::default();
+        let path = self.path.join(name);
         getrandom::fill(&mut secret).expect("the operating system has a random source");
         let mut options = File::options();
         options.write(true).create(true).truncate(true).custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
@@ -92,8 +93,8 @@ mod tests {
         let temp_dir = tempfile::tempdir().unwrap();
         let folder = SocketDir::open(temp_dir.path()).unwrap();
         let (name, datagrams) = folder.bind("a").unwrap();
-        let (address, (sender, mut arrived)) =
-            (datagrams.socket.local_addr().unwrap(), unbounded_channel());
+        let address = datagrams.socket.local_addr().unwrap();
+        let (sender, mut arrived) = unbounded_channel();
         tokio::spawn(datagrams.receive(move |message| sender.send(message.to_vec()).unwrap()));
 
         folder.send_socket.send_to(b"a message without the secret", address).unwrap();

@@ -37,7 +37,8 @@ pub(crate) fn boot_id() -> io::Result<String> {
         NtQuerySystemInformation, SystemTimeOfDayInformation,
     };
     let mut fields = [0_i64; 6];
-    let (buffer, size) = (fields.as_mut_ptr().cast(), size_of_val(&fields) as u32);
+    let buffer = fields.as_mut_ptr().cast();
+    let size = size_of_val(&fields) as u32;
     // SAFETY: the buffer has this size, which is that of SYSTEM_TIMEOFDAY_INFORMATION.
     if unsafe { NtQuerySystemInformation(SystemTimeOfDayInformation, buffer, size, &mut 0) } < 0 {
         return Err(io::ErrorKind::Unsupported.into());

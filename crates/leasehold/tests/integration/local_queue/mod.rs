@@ -124,7 +124,8 @@ async fn await_empty(client: &Client) {
 }
 
 async fn hold_is_handed_off_in_queue_order(url: &str) {
-    let (one, other) = (connect(url).await, connect(url).await);
+    let one = connect(url).await;
+    let other = connect(url).await;
     let mut held = lock(&one).acquire().await.unwrap();
     let mut queue = Vec::new();
     for _ in 0..40 {
@@ -132,7 +133,8 @@ async fn hold_is_handed_off_in_queue_order(url: &str) {
     }
     let mut same_claim = 0;
     for next in queue {
-        let (before, claim) = (held.token(), held.claim());
+        let before = held.token();
+        let claim = held.claim();
         assert_eq!(held.release().await.unwrap(), Released::Released);
         held = granted(next).await;
         assert!(held.token() > before, "each hold has a larger token than the one before");
@@ -152,7 +154,8 @@ async fn hold_is_handed_off_in_queue_order(url: &str) {
 }
 
 async fn local_queue_is_one_waiter_in_store(url: &str) {
-    let (one, other) = (connect(url).await, connect(url).await);
+    let one = connect(url).await;
+    let other = connect(url).await;
     let held = lock(&other).acquire().await.unwrap();
     let mut queue = Vec::new();
     for _ in 0..20 {
@@ -180,7 +183,8 @@ async fn without_local_queue_each_task_waits_in_store(url: &str) {
 }
 
 async fn different_options_use_separate_queues(url: &str) {
-    let (one, other) = (connect(url).await, connect(url).await);
+    let one = connect(url).await;
+    let other = connect(url).await;
     let held = lock(&other).acquire().await.unwrap();
     let mut queue = Vec::new();
     for _ in 0..3 {
@@ -229,7 +233,9 @@ async fn clients_and_tasks_exclude_each_other_fairly(url: &str) {
     let mut tasks = Vec::new();
     for (client, turns) in clients.iter().zip(&turns) {
         for _ in 0..8 {
-            let (lock, resource, turns) = (lock(client), Arc::clone(&resource), Arc::clone(turns));
+            let lock = lock(client);
+            let resource = Arc::clone(&resource);
+            let turns = Arc::clone(turns);
             let stopwatch = Arc::clone(&stopwatch);
             tasks.push(tokio::spawn(async move {
                 while stopwatch.elapsed() < Duration::from_millis(1_500) {
@@ -245,7 +251,8 @@ async fn clients_and_tasks_exclude_each_other_fairly(url: &str) {
         timeout(MAX_WAIT, task).await.unwrap().unwrap();
     }
     let turns: Vec<_> = turns.iter().map(|turns| turns.load(Ordering::SeqCst)).collect();
-    let (min, max) = (turns.iter().min().unwrap(), turns.iter().max().unwrap());
+    let min = turns.iter().min().unwrap();
+    let max = turns.iter().max().unwrap();
     assert!(min * 3 >= *max, "a client is starved: {turns:?}");
     await_empty(&clients[0]).await;
 }
@@ -255,7 +262,8 @@ async fn cancelled_waiter_does_not_leak_grant(url: &str) {
     let clients = [connect(url).await, connect(url).await];
     let mut tasks = Vec::new();
     for n in 0..16u64 {
-        let (lock, resource) = (lock(&clients[n as usize % 2]), Arc::clone(&resource));
+        let lock = lock(&clients[n as usize % 2]);
+        let resource = Arc::clone(&resource);
         tasks.push(tokio::spawn(async move {
             for round in 0..60u64 {
                 let max_wait = Duration::from_micros((n * 7 + round * 13) % 40 * 50);
@@ -359,7 +367,8 @@ async fn min_hold_also_blocks_queued_tasks(url: &str) {
 }
 
 async fn detached_hold_is_not_handed_off(url: &str) {
-    let (one, other) = (connect(url).await, connect(url).await);
+    let one = connect(url).await;
+    let other = connect(url).await;
     let held = lock(&one).acquire().await.unwrap();
     let next = enqueue(lock(&one)).await;
     let detached = held.detach().await.unwrap();
@@ -374,9 +383,11 @@ async fn detached_hold_is_not_handed_off(url: &str) {
 }
 
 async fn revoked_hold_is_lost_and_queue_claims_again(url: &str) {
-    let (one, other) = (connect(url).await, connect(url).await);
+    let one = connect(url).await;
+    let other = connect(url).await;
     let first = lock(&one).acquire().await.unwrap();
-    let (losses, cancellation) = (Arc::new(AtomicUsize::new(0)), first.cancellation_token());
+    let losses = Arc::new(AtomicUsize::new(0));
+    let cancellation = first.cancellation_token();
     let counter = Arc::clone(&losses);
     first.on_lost(move |_| {
         counter.fetch_add(1, Ordering::SeqCst);
@@ -400,7 +411,8 @@ async fn revoked_hold_is_lost_and_queue_claims_again(url: &str) {
 }
 
 async fn shutdown_fails_queued_tasks(url: &str) {
-    let (one, other) = (connect(url).await, connect(url).await);
+    let one = connect(url).await;
+    let other = connect(url).await;
     let held = lock(&one).acquire().await.unwrap();
     let waiters = join_all((0..4).map(|_| enqueue_timeout(lock(&one), MAX_WAIT))).await;
     one.shutdown().await;
@@ -480,7 +492,8 @@ async fn shutdown_is_observed_as_cancellation(url: &str) {
 
 /// Counts how often a future is polled: once at first, then once per wake-up.
 async fn count_polls<T>(future: impl Future<Output = T>) -> (T, usize) {
-    let (mut future, mut polls) = (std::pin::pin!(future), 0);
+    let mut future = std::pin::pin!(future);
+    let mut polls = 0;
     let output = std::future::poll_fn(|cx| {
         polls += 1;
         future.as_mut().poll(cx)
@@ -633,7 +646,8 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
     let mut server = crate::support::redis::RedisServer::start();
     let url = server.url();
     run_test(async {
-        let (one, other) = (connect(&url).await, connect(&url).await);
+        let one = connect(&url).await;
+        let other = connect(&url).await;
         let counter =
             server.keys().into_iter().find(|key| key.contains("counter") || key.contains("token"));
         let mut last = 0;
@@ -685,7 +699,8 @@ fn delay_after_runtime_shutdown() -> Duration {
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
     };
-    let (first_runtime, second_runtime) = (runtime(), runtime());
+    let first_runtime = runtime();
+    let second_runtime = runtime();
     let store = MemoryStore::new();
     let one = first_runtime.block_on(connect_memory(&store));
     store.freeze();

@@ -11,7 +11,8 @@ fn churn_queue(client: &Client, check: impl Fn(Option<Result<Guard, leasehold::E
 
     std::thread::scope(|scope| {
         for thread in 0..4u32 {
-            let (lock, check) = (lock(client), &check);
+            let lock = lock(client);
+            let check = &check;
             scope.spawn(move || {
                 for round in (0..60_000u32).take_while(has_time) {
                     let mut acquire = Box::pin(lock.acquire());
@@ -32,7 +33,8 @@ fn churn_queue(client: &Client, check: impl Fn(Option<Result<Guard, leasehold::E
 fn joining_as_last_waiter_leaves_does_not_fail() {
     run_test(async {
         let url = "memory:join_as_last_leaves";
-        let (one, other) = (connect(url).await, connect(url).await);
+        let one = connect(url).await;
+        let other = connect(url).await;
         let held = lock(&other).acquire().await.unwrap();
         let client = one.clone();
         let churn = tokio::task::spawn_blocking(move || {
@@ -166,8 +168,9 @@ fn queues_stay_live_when_store_loses_holders() {
 fn run_with_faults(loses_data: bool) {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
     run_test(async move {
-        let (store, attempts, resource) =
-            (MemoryStore::new(), Arc::new(Attempts::default()), Arc::new(Resource::default()));
+        let store = MemoryStore::new();
+        let attempts = Arc::new(Attempts::default());
+        let resource = Arc::new(Resource::default());
         let mut clients = Vec::new();
         for _ in 0..3 {
             let engine = store.clone();
@@ -179,8 +182,9 @@ fn run_with_faults(loses_data: bool) {
         let stop = Arc::new(AtomicUsize::new(0));
         let mut tasks = Vec::new();
         for task in 0..24u64 {
-            let (client, resource, stop) =
-                (clients[task as usize % 3].clone(), Arc::clone(&resource), Arc::clone(&stop));
+            let client = clients[task as usize % 3].clone();
+            let resource = Arc::clone(&resource);
+            let stop = Arc::clone(&stop);
             tasks.push(tokio::spawn(async move {
                 let mut rng = Rng(seed * 1_000_003 + task * 7_919 + 1);
                 while stop.load(Ordering::SeqCst) == 0 {
@@ -212,7 +216,8 @@ fn shutdown_reports_outcome_of_every_attempt() {
         let attempts = Arc::new(Attempts::default());
         let builder = Client::builder().observer(Arc::clone(&attempts) as Arc<dyn Observer>);
         let one = builder.connect("memory:seen_by_a_shutdown").await.unwrap();
-        let (first, second) = (lock(&one), lock(&one).ttl(Duration::from_secs(9)));
+        let first = lock(&one);
+        let second = lock(&one).ttl(Duration::from_secs(9));
         let held = first.acquire().await.unwrap();
         let waiters: Vec<_> = join_all(
             [&first, &first, &second, &second].map(|lock| enqueue_timeout(lock.clone(), MAX_WAIT)),

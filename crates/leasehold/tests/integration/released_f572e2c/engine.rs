@@ -47,7 +47,9 @@ fn event_name(event: &Event) -> &'static str {
 impl Engine for OwnEngine {
     fn capabilities(&self) -> Capabilities {
         let mut custom = Capabilities::with_queue("own", Reach::Process);
-        (custom.permits, custom.push, custom.durability) = (true, true, false);
+        custom.permits = true;
+        custom.push = true;
+        custom.durability = false;
         custom
     }
 
@@ -114,7 +116,9 @@ fn capabilities_have_stable_defaults() {
     let mut plain = Capabilities::new("own", Reach::Network);
     assert_eq!((plain.name, plain.reach), ("own", Reach::Network));
     assert!(plain.detached_holds && !plain.queue && !plain.one_token_order);
-    (plain.queue, plain.hand_off, plain.spare_tokens) = (true, true, true);
+    plain.queue = true;
+    plain.hand_off = true;
+    plain.spare_tokens = true;
     plain.one_token_order = true;
     assert_eq!(plain, Capabilities::with_queue("own", Reach::Network));
     assert!(Reach::Process < Reach::Host && Reach::Host < Reach::Network);
@@ -131,7 +135,8 @@ fn inspection_types_keep_their_fields_and_json() {
 
     let mut holder = ClaimInfo::default();
     assert_eq!((holder.claim, holder.token, holder.since), (None, None, None));
-    (holder.foreign, holder.about) = (Some("x".into()), Some(client));
+    holder.foreign = Some("x".into());
+    holder.about = Some(client);
     holder.lease_left = Some(TIMEOUT);
     let mut lock = Inspection::free(ResourceName::new("a").unwrap());
     lock.holders.push(holder);

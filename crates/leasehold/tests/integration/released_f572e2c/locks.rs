@@ -100,7 +100,8 @@ async fn guard_reports_loss_after_revocation() {
     let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
     let (sender, loss) = channel();
     guard.on_lost(move |reason| sender.send(reason).unwrap());
-    let (cancelled, changed) = (guard.cancellation_token(), guard.changed());
+    let cancelled = guard.cancellation_token();
+    let changed = guard.changed();
 
     assert_eq!(client.revoke("a", false).await.unwrap(), 1);
 

@@ -92,7 +92,8 @@ const METRICS: [&str; 19] = [
 async fn metrics_observer_exports_all_metrics() {
     let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS).unwrap();
     let recorder = recorder.build_recorder();
-    let (handle, recorder) = (recorder.handle(), Arc::new(recorder));
+    let handle = recorder.handle();
+    let recorder = Arc::new(recorder);
     let group =
         |name: &ResourceName| name.as_str().split(':').next().unwrap_or_default().to_owned();
     let grouped = Metrics::on(recorder.clone()).by(group);

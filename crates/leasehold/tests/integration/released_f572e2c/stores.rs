@@ -114,7 +114,8 @@ async fn memory_store_can_inject_faults() {
 
 #[tokio::test]
 async fn client_with_fallback_acquires_locks() {
-    let (first, second) = ("memory:released first", "memory:released second");
+    let first = "memory:released first";
+    let second = "memory:released second";
     let builders = [
         Client::builder().fallback(second),
         Client::builder().fallback(second.to_owned()),

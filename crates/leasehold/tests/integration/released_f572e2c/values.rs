@@ -41,7 +41,8 @@ fn policy_has_defaults_and_checks_limits() {
     assert_eq!(policy.durability, Durability::Server);
 
     policy.ttl = HoldPolicy::MAX_TTL + TIME_UNIT;
-    let (at_least, at_most) = (HoldPolicy::MIN_TTL, HoldPolicy::MAX_TTL);
+    let at_least = HoldPolicy::MIN_TTL;
+    let at_most = HoldPolicy::MAX_TTL;
     let error = PolicyError { what: "ttl", got: policy.ttl, at_least, at_most };
     assert_eq!(policy.check(), Err(error));
     assert!(error.to_string().starts_with("ttl must be at least 400ms"), "{error}");

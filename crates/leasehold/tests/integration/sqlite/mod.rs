@@ -163,7 +163,8 @@ fn no_process_starves_under_file_contention() {
 #[tokio::test]
 async fn deleted_database_is_reported_as_loss_and_recreated() {
     let db = TestDb::new();
-    let (holder, mut waiter) = (db.client(), db.client());
+    let holder = db.client();
+    let mut waiter = db.client();
     let claim = holder.must_claim("a", long_terms()).await;
     let request = as_waiter(waiter.new_claim("a", long_terms()), ReqNo(1));
     assert!(matches!(waiter.engine.claim(request.clone()).await, Ok(ClaimReply::Queued(_))));
@@ -180,7 +181,8 @@ async fn deleted_database_is_reported_as_loss_and_recreated() {
 
 #[tokio::test]
 async fn replaced_database_never_keeps_two_holders() {
-    let (db, other) = (TestDb::new(), TestDb::new());
+    let db = TestDb::new();
+    let other = TestDb::new();
     other.client().engine.close().await.unwrap();
     let holder = db.client();
     let claim = holder.must_claim("a", long_terms()).await;
@@ -356,7 +358,8 @@ async fn missing_directory_is_rejected_and_not_created() {
 #[tokio::test]
 async fn nothing_is_left_after_last_release_and_close() {
     let db = TestDb::new();
-    let (first, second) = (db.client(), db.client());
+    let first = db.client();
+    let second = db.client();
     let claim = first.must_claim("a", long_terms()).await;
     let request = as_waiter(second.new_claim("a", long_terms()), ReqNo(1));
     second.engine.claim(request.clone()).await.unwrap();
@@ -375,7 +378,8 @@ async fn wake_ups_work_if_path_exceeds_socket_address_limit() {
     let db = TestDb::new();
     let path = db.directory().join("long".repeat(20)).join("path".repeat(20)).join("locks.db");
     fs::create_dir_all(path.parent().unwrap()).unwrap();
-    let (holder, mut waiter) = (db.client_at(&path), db.client_at(&path));
+    let holder = db.client_at(&path);
+    let mut waiter = db.client_at(&path);
     let claim = holder.must_claim("a", long_terms()).await;
     let request = as_waiter(waiter.new_claim("a", long_terms()), ReqNo(1));
     waiter.engine.claim(request).await.unwrap();
@@ -405,7 +409,8 @@ async fn busy_database_times_out_as_unavailable_without_effect() {
     let mut release = processes::release_request("b", claim.claim, ReleaseMode::RevokeNow);
     release.deadline = client.runtime.now() + Duration::from_millis(100);
     let start = StdInstant::now();
-    let (claim, release) = (client.engine.claim(claim), client.engine.release(release));
+    let claim = client.engine.claim(claim);
+    let release = client.engine.release(release);
     let error = release.await.unwrap_err();
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, false));
     assert!(start.elapsed() < Duration::from_secs(3), "the release waited for the earlier claim");
@@ -493,7 +498,9 @@ async fn update_restarts_expiry_of_row_of_other_boot() {
 #[tokio::test]
 async fn waiter_of_other_boot_does_not_block_queue() {
     let db = TestDb::new();
-    let (holder, dead, mut waiter) = (db.client(), db.client(), db.client());
+    let holder = db.client();
+    let dead = db.client();
+    let mut waiter = db.client();
     let claim = holder.must_claim("a", long_terms()).await;
     let request = as_waiter(dead.new_claim("a", long_terms()), ReqNo(1));
     dead.engine.claim(request).await.unwrap();
@@ -508,7 +515,8 @@ async fn waiter_of_other_boot_does_not_block_queue() {
 #[tokio::test]
 async fn mutex_granted_after_readers_is_stored_with_capacity_one() {
     let db = TestDb::new();
-    let (reader, mut mutex) = (db.client(), db.client());
+    let reader = db.client();
+    let mut mutex = db.client();
     let read =
         Request { want: PermitRequest::new(1, 8).unwrap(), ..reader.new_claim("a", long_terms()) };
     let claim = read.claim;
@@ -554,12 +562,14 @@ async fn semaphore_serves_thousands_of_tasks() {
     let db = TestDb::new();
     let url = format!("sqlite:{}", db.path().display());
     let client = leasehold::Client::connect(&url).await.unwrap();
-    let (lock, holders) = (client.semaphore("a", 10).unwrap(), Arc::new(AtomicU32::new(0)));
+    let lock = client.semaphore("a", 10).unwrap();
+    let holders = Arc::new(AtomicU32::new(0));
     let all_permits = lock.clone().permits(10).acquire().await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
 
     for _ in 0..3000 {
-        let (lock, holders) = (lock.clone(), Arc::clone(&holders));
+        let lock = lock.clone();
+        let holders = Arc::clone(&holders);
         tasks.spawn(async move {
             let guard = lock.acquire().await.unwrap();
             assert!(holders.fetch_add(1, Ordering::SeqCst) < 10);

@@ -104,8 +104,9 @@ impl Store for Fixture {
         let inner = self
             .store
             .engine(Context { events: break_events(context.events.clone(), self.flaw), ..context });
-        let (store, runtime, state) =
-            (self.store.clone(), self.runtime.clone(), self.state.clone());
+        let store = self.store.clone();
+        let runtime = self.runtime.clone();
+        let state = self.state.clone();
         let broken = BrokenEngine { inner, store, runtime, state, flaw: self.flaw, client };
         Box::pin(async { Arc::new(broken) as Arc<dyn Engine> })
     }
@@ -150,7 +151,8 @@ impl Engine for BrokenEngine {
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
-        let (flaw, reply) = (self.flaw, self.inner.inspect(self.mangle_name(&resource), deadline));
+        let flaw = self.flaw;
+        let reply = self.inner.inspect(self.mangle_name(&resource), deadline);
         Box::pin(async move {
             let mut inspection = reply.await?;
             inspection.resource = resource;
@@ -162,7 +164,8 @@ impl Engine for BrokenEngine {
     }
 
     fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
-        let (flaw, reply) = (self.flaw, self.inner.list(deadline));
+        let flaw = self.flaw;
+        let reply = self.inner.list(deadline);
         Box::pin(async move {
             let mut list = reply.await?;
             match flaw {

@@ -20,12 +20,14 @@ impl RedisCluster {
             (0..SHARDS * (1 + replicas)).map(|_| RedisCluster::start_node()).collect();
         let cluster = RedisCluster { nodes };
         for (shard, node) in cluster.nodes[..SHARDS].iter().enumerate() {
-            let (first, last) = (shard * SLOTS / SHARDS, (shard + 1) * SLOTS / SHARDS - 1);
+            let first = shard * SLOTS / SHARDS;
+            let last = (shard + 1) * SLOTS / SHARDS - 1;
             node.query::<()>(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]);
             node.query::<()>(&["CLUSTER", "SET-CONFIG-EPOCH", &(shard + 1).to_string()]);
         }
         for node in &cluster.nodes[1..] {
-            let (port, bus) = (cluster.nodes[0].port().to_string(), bus_port(&cluster.nodes[0]));
+            let port = cluster.nodes[0].port().to_string();
+            let bus = bus_port(&cluster.nodes[0]);
             node.query::<()>(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
         }
         cluster.wait_until(|node| {
@@ -127,8 +129,11 @@ impl RedisCluster {
     /// Starts a migration, during which each key of the slot may be on either node.
     pub fn start_migration(&self, slot: u16, from: usize, to: usize) {
         let id = |index: usize| self.nodes[index].query::<String>(&["CLUSTER", "MYID"]);
-        let (slot, from_id, to_id) = (slot.to_string(), id(from), id(to));
-        let (source, target) = (&self.nodes[from], &self.nodes[to]);
+        let slot = slot.to_string();
+        let from_id = id(from);
+        let to_id = id(to);
+        let source = &self.nodes[from];
+        let target = &self.nodes[to];
         target.query::<()>(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from_id]);
         source.query::<()>(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to_id]);
     }
@@ -136,7 +141,9 @@ impl RedisCluster {
     /// Moves the keys, then assigns the slot to the target node.
     pub fn finish_migration(&self, slot: u16, from: usize, to: usize) {
         let to_id: String = self.nodes[to].query(&["CLUSTER", "MYID"]);
-        let (slot, source, target) = (slot.to_string(), &self.nodes[from], &self.nodes[to]);
+        let slot = slot.to_string();
+        let source = &self.nodes[from];
+        let target = &self.nodes[to];
         let port = target.port().to_string();
         loop {
             let keys: Vec<String> = source.query(&["CLUSTER", "GETKEYSINSLOT", &slot, "10"]);

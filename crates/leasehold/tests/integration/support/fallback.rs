@@ -38,8 +38,8 @@ impl Store for Fixture {
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         Box::pin(async move {
-            let (runtime, about) =
-                (self.runtime.clone(), leasehold::ClientInfo::this_process(None));
+            let runtime = self.runtime.clone();
+            let about = leasehold::ClientInfo::this_process(None);
             let events = leasehold::engine::EventSender::new(|_| {});
             let store = MemoryStore::named(&self.name).engine(Context {
                 world: runtime,

@@ -80,7 +80,8 @@ pub async fn expire_dead_reader(url: &str) {
 /// has two holders, every client gets it, and nothing is left in the store.
 pub fn take_turns(url: &str, inject_fault: impl Fn()) {
     let runtime = Runtime::new().unwrap();
-    let (held, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let held = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let tasks: Vec<_> = (0..4)
         .map(|_| {
             let client = runtime.block_on(Client::connect(url)).unwrap();
@@ -157,7 +158,8 @@ pub fn isolate_holder(url: &str, proxy_url: &str, proxy: &Proxy) {
     let contender = runtime.block_on(Client::connect(url)).unwrap();
     for run in 0..3 {
         let guard = runtime.block_on(acquire_short(&holder, "a"));
-        let (contender, old) = (contender.clone(), guard.clone());
+        let contender = contender.clone();
+        let old = guard.clone();
         let waiting = runtime.spawn(async move {
             let next = acquire_short(&contender, "a").await;
             assert_eq!(old.state(), GuardState::Lost);
@@ -192,8 +194,8 @@ pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
 
 /// A holder and a waiter survive when the server stops abruptly and restarts with its data.
 pub async fn survive_restart(url: &str, restart: impl AsyncFnOnce()) {
-    let (holder, waiter) =
-        (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
+    let holder = Client::connect(url).await.unwrap();
+    let waiter = Client::connect(url).await.unwrap();
     // A server may take seconds to start. The next renewal then shows that the lock is still held.
     let guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(24)).acquire().await.unwrap();
     let waiting = tokio::spawn(async move { acquire_short(&waiter, "a").await.token() });

@@ -177,8 +177,8 @@ impl Session {
     fn supply_credentials(self: &Rc<Session>, id: u64, req: CredentialsRequest) {
         let should_wait = req.wait;
         let result = self.link.credentials().and_then(|supplied| {
-            let (credentials, refresh) =
-                (req.into_credentials(&self.link.key().store)?, supplied.subscribe());
+            let credentials = req.into_credentials(&self.link.key().store)?;
+            let refresh = supplied.subscribe();
             supplied.supply(credentials);
             Ok(refresh)
         });
@@ -250,7 +250,8 @@ impl Session {
     fn on_granted(&self, id: u64, new_hold: AgentHold, read_at: Instant) {
         let mut hold = Box::new(new_hold);
         let for_ms = millis(hold.report_lease(read_at));
-        let (guards, req) = (hold.guards(), hold.request());
+        let guards = hold.guards();
+        let req = hold.request();
         for guard in hold.leases() {
             let losses = self.losses.clone();
             guard.on_lost(move |reason| losses.send((id, reason)).unwrap_or_default());
@@ -361,7 +362,8 @@ impl Session {
             self.cancel(hold_id, removed);
             return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
-        let (remaining, session) = (self.time_left(hold_id, &mut hold, read_at), Rc::clone(self));
+        let remaining = self.time_left(hold_id, &mut hold, read_at);
+        let session = Rc::clone(self);
         hold.worker().inspect(|worker| worker.announce_exit());
 
         let ending = if remaining.is_zero() {

@@ -26,9 +26,11 @@ impl Session {
         peer: ClientProcess,
         mut losses: UnboundedReceiver<(u64, LossReason)>,
     ) {
-        let (mut last_running, mut next_poll) = (now(), now());
+        let mut last_running = now();
+        let mut next_poll = now();
         loop {
-            let (now, is_idle) = (now(), self.claims.borrow().is_empty());
+            let now = now();
+            let is_idle = self.claims.borrow().is_empty();
             if *closing.borrow_and_update() && is_idle {
                 return;
             }

@@ -255,7 +255,8 @@ impl ServerState {
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
         findings.retain(|finding| finding.severity > Severity::Ok);
-        let (title, allows_release) = (self.store.title(), self.auth.allows_release);
+        let title = self.store.title();
+        let allows_release = self.auth.allows_release;
         DoctorReport { title, allows_release, findings, error }
     }
 }
@@ -264,7 +265,9 @@ impl ServerState {
 async fn release(server: &ServerState, request: &Parts) -> Result<Response, Rejection> {
     server.auth.check_release(&request.headers)?;
     let query = |key| query_param(&request.uri, key).unwrap_or_default();
-    let (name, person, now) = (query("name"), query("by"), query("now") == "true");
+    let name = query("name");
+    let person = query("by");
+    let now = query("now") == "true";
     let person = person.trim();
     if person.is_empty() || person.chars().count() > MAX_PERSON_CHARS {
         return Err(bad_request(format!(
@@ -275,7 +278,8 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
         return Err(bad_request("this server does not show this lock".into()));
     }
     // The confirmation dialog may have been open for minutes, so the holder may have changed.
-    let (expected, holders) = (query("holders"), server.holders(&name));
+    let expected = query("holders");
+    let holders = server.holders(&name);
     let mut claims = holders.iter().filter_map(|holder| holder.claim);
     if !expected.is_empty() && !claims.any(|claim| expected.contains(&claim.to_string())) {
         let reason = "the lock has another holder now, so it was not released";

@@ -34,7 +34,8 @@ pub(super) async fn read_clock(
 ) -> Result<Option<ClockReading>, Error> {
     let mut best: Option<ClockReading> = None;
     for _ in 0..3 {
-        let (sent, wall_us) = (server.runtime.now(), server.runtime.wall_micros().into());
+        let sent = server.runtime.now();
+        let wall_us = server.runtime.wall_micros().into();
         let reply = server.request_on(conn, vec![cmd(["TIME"])]).await?.remove(0);
         let Some(server_us) = parse_time(&reply) else { return Ok(None) };
         let reading = ClockReading { sent, received: server.runtime.now(), wall_us, server_us };
@@ -177,8 +178,8 @@ fn deviation(a: &ClockReading, b: &ClockReading) -> i128 {
     let elapsed = b.server_us - a.server_us;
     let min = b.sent.since(a.received).as_micros() as i128;
     let max = b.received.since(a.sent).as_micros() as i128;
-    let (min, max) =
-        (min - min * MAX_DRIFT_PPM / 1_000_000 - 1, max + max * MAX_DRIFT_PPM / 1_000_000 + 1);
+    let min = min - min * MAX_DRIFT_PPM / 1_000_000 - 1;
+    let max = max + max * MAX_DRIFT_PPM / 1_000_000 + 1;
     if elapsed > max {
         elapsed - max
     } else if elapsed < min {

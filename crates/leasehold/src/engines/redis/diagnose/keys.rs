@@ -75,7 +75,8 @@ pub(super) async fn run_checks(server: &Server) -> Result<Vec<Finding>, Error> {
 
 async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
     let start = server.runtime.now();
-    let (mut scan, mut cursor) = (KeyScan::default(), "0".to_owned());
+    let mut scan = KeyScan::default();
+    let mut cursor = "0".to_owned();
     let pattern = format!("{}*", escape_glob(server.space().prefix()));
     loop {
         let command = cmd(["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);

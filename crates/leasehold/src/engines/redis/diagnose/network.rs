@@ -32,7 +32,8 @@ pub(super) fn run_checks(server: &Server, has_pushes: bool) -> Vec<Finding> {
 /// Measures round trips, and claims and releases of the test lock.
 pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
     let id = "redis.latency";
-    let (mut pings, mut cycles) = (Samples::new(PING_LIMIT), Samples::new(CYCLE_LIMIT));
+    let mut pings = Samples::new(PING_LIMIT);
+    let mut cycles = Samples::new(CYCLE_LIMIT);
     while pings.wants_more(server) {
         let start = server.runtime.now();
         // Any reply completes a round trip, even an error.
@@ -46,7 +47,8 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
         }
         cycles.add(server, start);
     }
-    let (pings, cycles) = (pings.sorted(), cycles.sorted());
+    let pings = pings.sorted();
+    let cycles = cycles.sorted();
     let summary = |times: &[Duration]| match times {
         [] => "not measured, for lack of permissions".to_owned(),
         _ => format!(
@@ -110,7 +112,8 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
 async fn claim_and_release(server: &Server) -> Result<bool, Error> {
     let mode = ReleaseMode::Own { keep: Duration::ZERO };
     let release = release(server.keys(), ClaimId::new(server.client, 1), mode);
-    let (lock, value) = (&release.keys()[0], &release.args()[0]);
+    let lock = &release.keys()[0];
+    let value = &release.args()[0];
     let claim = cmd(["SET", lock, value, "NX", "PX", &KEY_TTL_MS.to_string()]);
     if server.request(claim).await? != Reply::Ok {
         return Ok(false);
@@ -264,10 +267,8 @@ pub(super) async fn check_slowlog(server: &Server) -> Result<Option<Finding>, Er
                 format!("{name} took {:?} within the last hour", Duration::from_micros(us));
             let means = "locks stay safe; but meanwhile nothing was granted or renewed: leases shorter than about six times that were in doubt, or lost";
             let severity = if us >= 1_000_000 { Severity::Warning } else { Severity::Note };
-            let (inspect, reset) = (
-                server.cli_command(["SLOWLOG", "GET", "10"]),
-                server.cli_command(["SLOWLOG", "RESET"]),
-            );
+            let inspect = server.cli_command(["SLOWLOG", "GET", "10"]);
+            let reset = server.cli_command(["SLOWLOG", "RESET"]);
             Finding::found(id, severity, "a command blocked the server", detail)
                 .means(means)
                 .remedy(format!("{inspect}\n{reset}    # once the cause is known"))
@@ -285,7 +286,8 @@ pub(super) async fn check_slowlog(server: &Server) -> Result<Option<Finding>, Er
 fn parse_slow_entry(entry: &Reply, now: u64) -> Option<(u64, String)> {
     let entry = as_list(entry);
     let number = |index: usize| as_text(entry.get(index)?)?.parse::<u64>().ok();
-    let (timestamp, us) = (number(1)?, number(2)?);
+    let timestamp = number(1)?;
+    let us = number(2)?;
     let name = as_list(entry.get(3)?).first().and_then(as_text)?;
     let name: String = name.chars().filter(char::is_ascii_alphanumeric).take(24).collect();
     (now.abs_diff(timestamp) < 3600).then(|| (us, name.to_ascii_uppercase()))

@@ -152,7 +152,8 @@ async fn probe_write(server: &Server, denials: &mut Denials) -> Result<bool, Err
 
 /// Calls a script that the server does not have, with each kind of key that the library uses.
 async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error> {
-    let (keys, space) = (server.keys(), server.space());
+    let keys = server.keys();
+    let space = server.space();
     let client = space.client(server.client);
     let all_keys = [keys.lock, keys.queue, keys.places, keys.counter, space.clients(), client];
     let hash = "0".repeat(40);
@@ -230,7 +231,8 @@ fn check_commands(
             .map(|(name, _)| *name)
             .collect::<Vec<_>>()
     };
-    let (forbidden, unknown) = (names(Denial::Command), names(Denial::Unknown));
+    let forbidden = names(Denial::Command);
+    let unknown = names(Denial::Unknown);
     let mut details = Vec::new();
     let mut remedy = Vec::new();
     if !forbidden.is_empty() {

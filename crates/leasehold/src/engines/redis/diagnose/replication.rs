@@ -49,10 +49,8 @@ fn check_role(server: &Server) -> Option<Finding> {
     if role == "master" {
         return Some(Finding::ok(id, "the server is a primary", "role master"));
     }
-    let (host, port) = (
-        server.info("master_host").unwrap_or("HOST"),
-        server.info("master_port").unwrap_or("PORT"),
-    );
+    let host = server.info("master_host").unwrap_or("HOST");
+    let port = server.info("master_port").unwrap_or("PORT");
     let link = server.info("master_link_status").unwrap_or("unknown");
     Some(
         Finding::danger(
@@ -165,8 +163,8 @@ fn is_behind(line: &str) -> bool {
 
 fn check_min_replicas(server: &Server) -> Option<Finding> {
     let id = "redis.min_replicas";
-    let (count, min) =
-        (server.info_number("connected_slaves")?, server.config_number("min-replicas-to-write")?);
+    let count = server.info_number("connected_slaves")?;
+    let min = server.config_number("min-replicas-to-write")?;
     let detail = format!("min-replicas-to-write {min}, {count} connected");
     if count > 0 && min > 0 && server.info("redis_version").is_some_and(ignores_min_replicas) {
         return Some(

@@ -26,7 +26,8 @@ fn eviction_policy(server: &Server) -> Option<&str> {
 
 fn check_eviction(server: &Server) -> Option<Finding> {
     let id = "redis.eviction";
-    let (policy, limit) = (eviction_policy(server)?, maxmemory(server)?);
+    let policy = eviction_policy(server)?;
+    let limit = maxmemory(server)?;
     let evicted = server.info("evicted_keys").unwrap_or("unknown");
     let limit_text = if limit == 0 {
         "no maxmemory".into()
@@ -59,7 +60,8 @@ fn check_eviction(server: &Server) -> Option<Finding> {
 
 fn check_memory(server: &Server) -> Option<Finding> {
     let id = "redis.memory";
-    let (used, limit) = (server.info_number("used_memory")?, maxmemory(server)?);
+    let used = server.info_number("used_memory")?;
+    let limit = maxmemory(server)?;
     if limit == 0 {
         return Some(Finding::ok(
             id,
@@ -140,8 +142,8 @@ fn check_fsync(server: &Server) -> Option<Finding> {
 /// Checks the server's statistics of its disk. Another check tries a write.
 fn check_disk(server: &Server) -> Option<Finding> {
     let id = "redis.disk";
-    let (snapshot, log) =
-        (server.info("rdb_last_bgsave_status")?, server.info("aof_last_write_status")?);
+    let snapshot = server.info("rdb_last_bgsave_status")?;
+    let log = server.info("aof_last_write_status")?;
     let detail = format!("last snapshot {snapshot}, last write to the log {log}");
     if snapshot == "ok" && log == "ok" {
         return Some(Finding::ok(id, "the server can write to its disk", detail));

@@ -21,7 +21,8 @@ pub(super) async fn check_sentinel(
     let Address::Sentinel(sentinels) = &target.address else { return Ok(Vec::new()) };
     let watch = DeadlineWatch::new(runtime.clone());
     let primary = sentinels.find_primary(&watch).await?;
-    let (id, majority) = ("sentinel.answer", format!("{primary:?}"));
+    let id = "sentinel.answer";
+    let majority = format!("{primary:?}");
     let mut findings = Vec::new();
     for (address, reply) in sentinels.query_all(&watch).await {
         let reply = reply.map(|reported| {
@@ -58,7 +59,8 @@ pub(super) async fn check_cluster(
 ) -> Result<Vec<Finding>, Error> {
     let seeds = Cluster::parse_url(url, &RedisOptions::new())?;
     let key_space = seeds[0].space.clone();
-    let (client, about) = (Runtime::unique_id(), ClientInfo::this_process(None));
+    let client = Runtime::unique_id();
+    let about = ClientInfo::this_process(None);
     let context =
         Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
     let cluster = Cluster::new(
@@ -66,7 +68,8 @@ pub(super) async fn check_cluster(
         NodeEventInbox::default().client_context(&key_space, &context, |_| false),
     );
     cluster.connect().await?;
-    let (nodes, missing) = (cluster.primaries(), cluster.missing_slots());
+    let nodes = cluster.primaries();
+    let missing = cluster.missing_slots();
     let id = "cluster.slots";
     let mut findings = vec![if missing == 0 {
         Finding::ok(id, "every slot has a node", format!("{} primaries", nodes.len()))

@@ -196,7 +196,8 @@ impl ClaimTable {
         if open.state != Some(state) {
             open.since = now;
         }
-        (open.state, open.token) = (Some(state), token.or(open.token));
+        open.state = Some(state);
+        open.token = token.or(open.token);
         open.registered != Some((state, open.token)) && !std::mem::replace(&mut self.is_dirty, true)
     }
 
@@ -226,7 +227,8 @@ impl ClaimTable {
     /// overwrite it. Returns the claim's token.
     pub(crate) fn mark_detached(&mut self, claim: ClaimId) -> Option<Token> {
         let open = self.open.get_mut(&claim)?;
-        (open.state, open.registered) = (None, None);
+        open.state = None;
+        open.registered = None;
         open.token
     }
 
@@ -249,7 +251,9 @@ impl ClaimTable {
                 continue;
             }
             open.registered = Some((state, open.token));
-            let (age, token, resource) = (now.since(open.since), open.token, open.resource.clone());
+            let age = now.since(open.since);
+            let token = open.token;
+            let resource = open.resource.clone();
             changes.push(Change { claim: *claim, age, state, token, resource });
         }
         let lifetime = self.max_lifetime();

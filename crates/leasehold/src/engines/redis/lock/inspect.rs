@@ -78,7 +78,8 @@ pub(crate) async fn list_locks(
 ) -> Result<(Vec<Inspection>, Usage), Error> {
     let progress = &locks.events.monitoring().list_progress;
     *progress.locked() = (0, 0);
-    let (runtime, timeout) = (&locks.runtime, deadline.since(locks.runtime.now()));
+    let runtime = &locks.runtime;
+    let timeout = deadline.since(locks.runtime.now());
     let main = locks.servers.node_for(None)?.read_connection().await?;
     let registries = read_all_registries(locks, &main, timeout).await;
     let registries = registries.map_err(|error| error.into_error(&locks.space))?;
@@ -272,7 +273,8 @@ async fn pipeline(
     if commands.is_empty() {
         return Ok(Vec::new());
     }
-    let (mut conn, mut redirects) = (Arc::clone(conn), 0);
+    let mut conn = Arc::clone(conn);
+    let mut redirects = 0;
     loop {
         let replies = to_replies(conn.request(&commands, deadline).await)?;
         let Some(rejection) = replies.iter().find(|reply| matches!(reply, Reply::Error(..))) else {
@@ -331,7 +333,8 @@ fn to_inspection(resource: ResourceName, view: &LockView, registries: &Registrie
         .waiters
         .iter()
         .map(|waiter| ClaimInfo { token: None, ..describe(waiter.claim, Some(waiter.left)) });
-    let (holders, waiters) = (holder.into_iter().collect(), waiters.collect());
+    let holders = holder.into_iter().collect();
+    let waiters = waiters.collect();
     Inspection { holders, waiters, ..Inspection::free(resource) }
 }
 

@@ -171,8 +171,9 @@ impl Locks {
         } else {
             self.init_slot(&script.conn, &script.request.resource);
         }
-        let (locks, conn, deadline) =
-            (Arc::clone(self), Arc::clone(&script.conn), script.request.deadline);
+        let locks = Arc::clone(self);
+        let conn = Arc::clone(&script.conn);
+        let deadline = script.request.deadline;
         let resend = (kind == SendKind::Resend).then(|| script.request.clone());
         let on_reply = Box::new(move |values| locks.on_script_reply(script, values, by_source));
         match resend {
@@ -255,7 +256,9 @@ impl Locks {
         let name = call.script.name;
         // The originating request may be overdue, and an overdue request closes its connection.
         let deadline = deadline.max(self.runtime.now() + IO_TIMEOUT);
-        let (mut conn, mut by_source, mut redirects) = (Arc::clone(conn), false, 0);
+        let mut conn = Arc::clone(conn);
+        let mut by_source = false;
+        let mut redirects = 0;
         loop {
             match single_reply(conn.request(&[eval_cmd(call, by_source)], deadline).await, name) {
                 Err(error) if error.has_code("NOSCRIPT") && !by_source => by_source = true,
@@ -291,7 +294,8 @@ impl Locks {
 
     /// Removes a claim from the registry of its client, which may have exited.
     pub(crate) fn unregister_claim(self: &Arc<Locks>, claim: ClaimId) {
-        let (locks, call) = (Arc::clone(self), forget(&self.space, claim.client(), Some(claim)));
+        let locks = Arc::clone(self);
+        let call = forget(&self.space, claim.client(), Some(claim));
         self.runtime.spawn(async move {
             if let Ok(conn) = locks.servers.main_conn() {
                 // A failure is harmless: a hold is only shown if the lock's key names it.

@@ -34,7 +34,8 @@ impl Locks {
     }
 
     fn on_pushed_grant(self: &Arc<Locks>, grant: Grant) {
-        let (claim, now) = (grant.claim, self.runtime.now());
+        let claim = grant.claim;
+        let now = self.runtime.now();
         let mut claims = self.claims();
         let wake = claims.set_state(claim, HoldState::Held, Some(grant.token), now);
         let durable = claims.durable_request(claim);

@@ -68,7 +68,8 @@ impl Locks {
         if expires_soon || !is_foreign && self.notifications.are_delivered() {
             return;
         }
-        let (locks, request) = (Arc::clone(self), request.clone());
+        let locks = Arc::clone(self);
+        let request = request.clone();
         self.runtime.spawn(async move {
             locks.runtime.sleep(POLL_INTERVAL).await;
             // A later request has its own timer.

@@ -81,7 +81,8 @@ impl Locks {
         let detach_for = match request.operation {
             Operation::Claim(_) => {
                 // Register the claim so that `list` finds the lock. The details are in the record.
-                let (state, now) = (HoldState::Waiting, self.runtime.now());
+                let state = HoldState::Waiting;
+                let now = self.runtime.now();
                 if self.claims().register(&request, state, None, now) {
                     self.registry_wake.notify_one();
                 }
@@ -126,7 +127,8 @@ impl Locks {
     /// Holds a new claim back until the replicas or the disk keep up again, so that it reports their
     /// error and blocks no other client.
     fn claim_permits_once_durable(self: &Arc<Locks>, engine: Arc<dyn Engine>, request: Request) {
-        let (locks, (sender, confirmed)) = (Arc::clone(self), tokio::sync::oneshot::channel());
+        let locks = Arc::clone(self);
+        let (sender, confirmed) = tokio::sync::oneshot::channel();
         self.when_caught_up(request.clone(), |result| drop(sender.send(result)));
         self.runtime.spawn(async move {
             let confirmed = confirmed.await.unwrap_or_else(|_| Err(closed_error()));
@@ -303,7 +305,8 @@ impl RecordStore for RedisRecords {
     }
 
     async fn load_durable(&self, request: &Request) -> Result<Stored, Error> {
-        let (locks, (sender, confirmed)) = (self.locks()?, tokio::sync::oneshot::channel());
+        let locks = self.locks()?;
+        let (sender, confirmed) = tokio::sync::oneshot::channel();
         let empty =
             NewRecord { text: "", life: Duration::ZERO, place: "", place_life: Duration::ZERO };
         let read = create(locks.keys(request), empty);
@@ -355,6 +358,8 @@ fn to_stored(found: FoundRecord) -> Stored {
         let blocker = Some(Blocker { by: holder, lease_left: found.left });
         return Stored { version: Stored::FOREIGN_VERSION, now, blocker, ..Stored::absent() };
     };
-    let (version, token_base, time_base) = (value.write, value.token_base, instant(value.base_us));
+    let version = value.write;
+    let token_base = value.token_base;
+    let time_base = instant(value.base_us);
     Stored { version, token_base, time_base, now, text: value.text.to_owned(), blocker: None }
 }

@@ -35,7 +35,8 @@ impl Locks {
             if matches!(script.request.operation, Operation::Claim(_)) {
                 locks.claims().reroute(script.request.claim, &script.conn, &next.conn);
             }
-            (script.conn, script.asking) = (next.conn, next.asking);
+            script.conn = next.conn;
+            script.asking = next.asking;
             script.redirects += 1;
             locks.run(script, SendKind::Resend, false);
         });
@@ -67,7 +68,8 @@ impl Locks {
         }
         // Send the source, since the server may not have the script cached.
         let raise = eval_cmd(&raise(&self.space.keys(resource).counter), true);
-        let (locks, resource) = (Arc::clone(self), resource.clone());
+        let locks = Arc::clone(self);
+        let resource = resource.clone();
         let sent_on = Arc::clone(conn);
         let on_reply = Box::new(move |values| match single_reply(values, "raise").map(counter) {
             Ok(Ok(counter)) => {

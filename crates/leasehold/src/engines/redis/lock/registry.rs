@@ -26,11 +26,12 @@ const MAX_BATCH_SIZE: usize = 500;
 /// reconnect, or if the server has lost entries, rewrites all entries.
 pub(crate) async fn run_writer(locks: Arc<Locks>) {
     let runtime = locks.runtime.clone();
-    let (mut refresh_at, mut last_write) = (Instant::FAR, None);
+    let mut refresh_at = Instant::FAR;
+    let mut last_write = None;
     let usage = &locks.events.monitoring().usage;
     loop {
-        let (woken, counts) =
-            (pin!(locks.registry_wake.notified()), pin!(usage.changed.notified()));
+        let woken = pin!(locks.registry_wake.notified());
+        let counts = pin!(usage.changed.notified());
         runtime.timeout_at(refresh_at.min(usage.report_due()), select(woken, counts)).await;
         if let Some(last) = last_write {
             runtime.sleep_until(last + WRITE_INTERVAL).await;
@@ -83,13 +84,15 @@ async fn write_delta(
         return locks.eval(conn, &call, locks.runtime.now() + IO_TIMEOUT).await.map(|_| None);
     };
     let info = locks.client_info();
-    let (mut removed, mut changes) = (delta.removed.as_slice(), delta.changes.as_slice());
+    let mut removed = delta.removed.as_slice();
+    let mut changes = delta.changes.as_slice();
     loop {
         // Write nothing after the registry was removed.
         if locks.is_closing() {
             return Ok(None);
         }
-        let (to_remove, to_write) = (take_batch(&mut removed), take_batch(&mut changes));
+        let to_remove = take_batch(&mut removed);
+        let to_write = take_batch(&mut changes);
         let header =
             ClientRegistry { client: locks.client, life: registry_ttl(max_ttl), about: &info };
         let call = registry(space, header, to_remove, to_write);

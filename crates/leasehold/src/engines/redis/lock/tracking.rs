@@ -48,7 +48,8 @@ async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange,
         return Err(unsupported());
     }
     // Avoid the connection for renewals: some Redis versions put invalidations inside a reply.
-    let (connection, key) = (node.read_connection().await?, locks.space.keys(resource).lock);
+    let connection = node.read_connection().await?;
+    let key = locks.space.keys(resource).lock;
     let change = connection.next_invalidation(&key);
     let args: [&[&str]; 3] =
         [&["CLIENT", "TRACKING", "ON", "OPTIN"], &["CLIENT", "CACHING", "YES"], &["EXISTS", &key]];

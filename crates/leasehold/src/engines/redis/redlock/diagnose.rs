@@ -49,7 +49,8 @@ pub(crate) async fn diagnose(
 }
 
 async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
-    let (client, about) = (Runtime::unique_id(), ClientInfo::this_process(None));
+    let client = Runtime::unique_id();
+    let about = ClientInfo::this_process(None);
     let context =
         Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
     let quorum = Quorum::new(config, &context);

@@ -78,7 +78,8 @@ pub(super) async fn list_locks(
     let claims = registries.values().flat_map(|registry| registry.claims.values());
     let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
     let inspections = resources.into_iter().map(|resource| async {
-        let (name, deadline) = (&resource, quorum.runtime.now() + timeout);
+        let name = &resource;
+        let deadline = quorum.runtime.now() + timeout;
         let views = gather(quorum, deadline, async |member| {
             let conn = member.node.read_connection().await?;
             read_view(&member, &conn, name, deadline).await
@@ -117,7 +118,8 @@ where
 {
     let mut pending: FuturesUnordered<F> =
         quorum.members.iter().map(|member| read(Arc::clone(member))).collect();
-    let (mut results, mut errors) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut errors = Vec::new();
     while let Some(Some(reply)) = quorum.runtime.timeout_at(deadline, pending.next()).await {
         match reply {
             Ok(reply) => results.push(reply),

@@ -70,7 +70,8 @@ pub(super) fn eval_on(
     deadline: Instant,
 ) -> impl Future<Output = Result<Reply, CommandError>> + Send + use<> {
     let first = conn.request(&[eval_cmd(&call, false)], deadline);
-    let (member, conn) = (Arc::clone(member), Arc::clone(conn));
+    let member = Arc::clone(member);
+    let conn = Arc::clone(conn);
     async move {
         match single_reply(first.await, call.script.name) {
             // The script was not cached, so the server did nothing. If the resent vote request is

@@ -73,7 +73,8 @@ enum Action {
 pub(super) async fn maintain(quorum: Weak<Quorum>) {
     while let Some(strong) = quorum.upgrade().filter(|quorum| !quorum.is_closed()) {
         let next = refresh(&strong, REPLY_TIMEOUT).await;
-        let (runtime, changed) = (strong.runtime.clone(), Arc::clone(&strong.members_changed));
+        let runtime = strong.runtime.clone();
+        let changed = Arc::clone(&strong.members_changed);
         drop(strong);
         runtime.timeout_at(runtime.now() + next, changed.notified()).await;
     }
@@ -96,7 +97,8 @@ pub(super) fn connect_all(
         })
     });
     let connecting: FuturesUnordered<_> = connecting.collect();
-    let (runtime, quorum) = (quorum.runtime.clone(), Arc::clone(quorum));
+    let runtime = quorum.runtime.clone();
+    let quorum = Arc::clone(quorum);
     let is_ready =
         runtime.spawn_with_output(async move { wait_until_ready(&quorum, connecting).await });
     async {
@@ -111,7 +113,8 @@ async fn wait_until_ready<F>(
 where
     F: Future<Output = Result<(), Error>>,
 {
-    let (mut deadline, start) = (Instant::FAR, quorum.runtime.now());
+    let mut deadline = Instant::FAR;
+    let start = quorum.runtime.now();
     loop {
         let connected = quorum.runtime.timeout_at(deadline, connecting.next()).await;
         if let Some(Some(Err(fatal))) = &connected
@@ -299,7 +302,8 @@ async fn write(
 
 /// Reads each server's status; `None` for those that did not reply in time.
 async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<Status, Error>>> {
-    let (runtime, count) = (&quorum.runtime, quorum.members.len());
+    let runtime = &quorum.runtime;
+    let count = quorum.members.len();
     let mut deadline = runtime.now() + REPLY_TIMEOUT;
     let read_one = |(i, member): (usize, &Arc<Member>)| {
         let member = Arc::clone(member);
@@ -362,7 +366,8 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
     } else {
         String::new()
     };
-    let (time_us, max_token) = (parse_time(time).unwrap_or(0), parse_u64(max_token).unwrap_or(0));
+    let time_us = parse_time(time).unwrap_or(0);
+    let max_token = parse_u64(max_token).unwrap_or(0);
     Ok(Status { run: run.to_owned(), time_us, max_token, record, names })
 }
 
@@ -608,7 +613,8 @@ mod tests {
 
         fn settle(&mut self) -> Vec<Action> {
             for _ in 0..8 {
-                let (snapshot, actions) = (self.0.clone(), self.plan());
+                let snapshot = self.0.clone();
+                let actions = self.plan();
                 if !actions.iter().any(|action| matches!(action, Action::Write(_))) {
                     return actions;
                 }
@@ -632,7 +638,8 @@ mod tests {
             let mut servers = Servers::new();
             let mut writes = 0;
             while writes < first_writes {
-                let (snapshot, mut actions) = (servers.0.clone(), servers.plan());
+                let snapshot = servers.0.clone();
+                let mut actions = servers.plan();
                 for action in &mut actions {
                     if matches!(action, Action::Write(_)) {
                         writes += 1;
@@ -684,7 +691,8 @@ mod tests {
             let mut servers = Servers::created();
             servers.advance(MAX_TTL * 100);
             let restarted = servers.0[0].as_mut().unwrap();
-            (restarted.run, restarted.time_us) = ("r9".to_owned(), 0);
+            restarted.run = "r9".to_owned();
+            restarted.time_us = 0;
             servers.0[1..].iter_mut().skip(others).for_each(|server| *server = None);
             assert!(matches!(servers.settle()[0], Action::Wait(_)));
             servers.0[0].as_mut().unwrap().time_us = u64::MAX / 2;

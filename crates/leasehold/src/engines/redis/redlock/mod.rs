@@ -156,7 +156,8 @@ impl Engine for RedlockEngine {
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
-        let (quorum, name) = (Arc::clone(&self.quorum), resource.clone());
+        let quorum = Arc::clone(&self.quorum);
+        let name = resource.clone();
         Box::pin(async move {
             inspect::inspect_lock(&quorum, resource, deadline)
                 .await
@@ -290,7 +291,8 @@ impl Quorum {
                 let listener = move |event: &NodeEvent| {
                     quorum.upgrade().is_some_and(|quorum| quorum.handle_event(event))
                 };
-                let (inbox, space) = (NodeEventInbox::default(), target.space.clone());
+                let inbox = NodeEventInbox::default();
+                let space = target.space.clone();
                 let target = Target { read_only: context.events.is_read_only(), ..target };
                 let node = Node::new(target, inbox.client_context(&space, context, listener));
                 let servers = Servers::One(Arc::clone(&node));

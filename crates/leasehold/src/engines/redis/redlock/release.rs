@@ -30,8 +30,8 @@ impl Quorum {
             (self.broadcast(&request, &call, false), ballot.is_some())
         };
         let left_gate = self.leave_gate(&request, mode);
-        let (quorum, mut tally) =
-            (Arc::clone(self), Tally::new(self, request.resource.clone(), replies));
+        let quorum = Arc::clone(self);
+        let mut tally = Tally::new(self, request.resource.clone(), replies);
         self.spawn_handler(request.awaited, async move {
             let reply = tally.outcome(&quorum, false).await;
             let is_plain = matches!(mode, ReleaseMode::Own { keep } if keep.is_zero());

@@ -32,10 +32,8 @@ impl Quorum {
             // A release or a registry entry may safely arrive late.
             let deadline =
                 if only_voters { request.deadline } else { self.cleanup_deadline(request) };
-            let (sent, member) = (
-                conn.map(|conn| eval_on(member, &conn, call.clone(), deadline)),
-                Arc::clone(member),
-            );
+            let sent = conn.map(|conn| eval_on(member, &conn, call.clone(), deadline));
+            let member = Arc::clone(member);
             let reply = async move {
                 sent?.await.map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
             };
@@ -93,9 +91,11 @@ impl Quorum {
         replies: &mut Replies,
         missing: &mut Vec<usize>,
     ) -> Result<RenewReply, Error> {
-        let (mut renewed, mut errors) = (0, Vec::new());
-        let (gate, mut gate_is_free, mut others_wait) =
-            (self.gate_server(&request.resource), false, false);
+        let mut renewed = 0;
+        let mut errors = Vec::new();
+        let gate = self.gate_server(&request.resource);
+        let mut gate_is_free = false;
+        let mut others_wait = false;
         let mut deadline = request.deadline;
         while let Some(Some((i, reply))) = self.runtime.timeout_at(deadline, replies.next()).await {
             match reply {
@@ -147,7 +147,8 @@ impl Quorum {
         self.members.iter().for_each(|member| member.locks.unregister_after(request, life));
         let hold = Detach { claim: request.claim, life, token, resource: request.resource.clone() };
         let mut replies = self.broadcast(request, &detach(&self.space, &hold), false);
-        let (mut written, mut errors) = (0, Vec::new());
+        let mut written = 0;
+        let mut errors = Vec::new();
         while let Some((_, reply)) = replies.next().await {
             match reply {
                 Ok(_) => written += 1,

@@ -47,7 +47,8 @@ impl Quorum {
         let voters: Vec<_> =
             self.members.iter().map(|member| member.voter(request.awaited)).collect();
         let ballot = self.ballots.locked().draw(now, 1 + spare);
-        (open.ballot, open.may_hold_until) = (Some(ballot), now + request.terms.ttl);
+        open.ballot = Some(ballot);
+        open.may_hold_until = now + request.terms.ttl;
         let replies = self.members.iter().zip(voters).enumerate().map(|(i, (member, voter))| {
             let member = Arc::clone(member);
             let sent = voter.map(|(conn, membership)| {
@@ -62,7 +63,8 @@ impl Quorum {
             };
             Box::pin(async move { (i, result.await) }) as PendingVote
         });
-        let (round, replies) = (Round::new(request.claim, self.members.len()), replies.collect());
+        let round = Round::new(request.claim, self.members.len());
+        let replies = replies.collect();
         Some(VoteRound { ballot, spare, round, replies, errors: Vec::new(), opposed: Vec::new() })
     }
 

@@ -128,7 +128,8 @@ impl Cluster {
     /// Discovers the nodes, connects to them, and follows later changes in the background. Fails if
     /// no seed reports the slots, or if none of their owners can be connected.
     pub(crate) async fn connect(self: &Arc<Cluster>) -> Result<(), Error> {
-        let (cluster, runtime) = (Arc::clone(self), self.client.runtime.clone());
+        let cluster = Arc::clone(self);
+        let runtime = self.client.runtime.clone();
         let (sender, connected) = tokio::sync::oneshot::channel();
         runtime.spawn(async move {
             // The caller may have dropped its future.
@@ -276,7 +277,8 @@ impl Cluster {
 
     /// Replaces the slot map with one that a node reported. Returns the new nodes.
     fn apply_slots(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
-        let (mut added, mut map) = (Vec::new(), self.map.locked());
+        let mut added = Vec::new();
+        let mut map = self.map.locked();
         let mut owners = SlotOwners::new();
         for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
@@ -353,7 +355,8 @@ struct SlotReport {
 async fn first_up(
     mut queries: FuturesUnordered<impl Future<Output = Result<SlotReport, Error>>>,
 ) -> Result<Vec<SlotRange>, Error> {
-    let (mut errors, mut fallback) = (Vec::new(), None);
+    let mut errors = Vec::new();
+    let mut fallback = None;
     while let Some(result) = queries.next().await {
         match result {
             Ok(slots) if slots.is_up => return Ok(slots.ranges),

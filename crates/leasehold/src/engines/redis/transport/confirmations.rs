@@ -147,12 +147,12 @@ impl Node {
         timeout: Duration,
     ) -> Result<BatchResults, Error> {
         let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
-        let (mut commands, wait) =
-            (write_commands(batch), wait_cmd("WAIT", &[required.into()], timeout));
+        let mut commands = write_commands(batch);
+        let wait = wait_cmd("WAIT", &[required.into()], timeout);
         commands.push(cmd("INFO").arg("replication").clone());
         // Both are sent immediately, in this order.
-        let (written, wait_reply) =
-            (conn.request(&commands, deadline), conn.request(&[wait], deadline));
+        let written = conn.request(&commands, deadline);
+        let wait_reply = conn.request(&[wait], deadline);
         let (written, [info]) = self.split_replies(conn, batch, written.await)?;
         if let Some(connected) = connected_replicas(&info)
             && connected < required.into()
@@ -180,8 +180,8 @@ impl Node {
         batch: &[Unconfirmed],
         timeout: Duration,
     ) -> Result<BatchResults, Error> {
-        let (space, deadline) =
-            (&self.target.space, self.runtime.now() + timeout + MAX_REPLY_DELAY);
+        let space = &self.target.space;
+        let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
         let wait = |timeout| wait_cmd("WAITAOF", &[1, 0], timeout);
         let mut commands = write_commands(batch);
         // A server that cannot wait rejects this immediately.

@@ -236,7 +236,8 @@ impl Connection {
 
     /// True if a request is overdue, and no data has arrived since it was sent, or for a while.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
-        let (reads, tolerance) = (self.0.reads.load(Ordering::Relaxed), self.tolerance());
+        let reads = self.0.reads.load(Ordering::Relaxed);
+        let tolerance = self.tolerance();
         let mut last = self.0.last_reads.locked();
         if last.0 != reads {
             *last = (reads, now);

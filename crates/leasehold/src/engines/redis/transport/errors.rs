@@ -252,7 +252,8 @@ fn redacted_text(name: &str, code: &str, detail: &str) -> String {
 /// Names the missing permission, and quotes the server.
 fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space) -> Error {
     let text = redacted_text(name, code, detail);
-    let (prefix, lower) = (space.prefix(), text.to_ascii_lowercase());
+    let prefix = space.prefix();
+    let lower = text.to_ascii_lowercase();
     let missing = if lower.contains("channel") {
         format!("the channels &{prefix}*")
     } else if lower.contains("access") && lower.contains("key") {

@@ -46,7 +46,8 @@ pub(crate) async fn open(
             listener(NodeEvent::Message(message));
         }
     });
-    let (runtime, on_push) = (&watch.runtime, &on_push);
+    let runtime = &watch.runtime;
+    let on_push = &on_push;
     let target = &target.with_current_login(false).await;
     let attempt = |address| async move {
         let connection = connect(target, watch, on_push, address).await?;
@@ -69,7 +70,8 @@ pub(crate) async fn open_authenticated(
     on_push: OnPush,
     deadline: Instant,
 ) -> Result<(Arc<Connection>, Option<Reply>), Error> {
-    let (runtime, on_push) = (&watch.runtime, &on_push);
+    let runtime = &watch.runtime;
+    let on_push = &on_push;
     let attempt = |address| async move {
         let connection = connect(target, watch, on_push, address).await?;
         let handshaker = Handshaker { target, connection: &connection, runtime, deadline };
@@ -286,7 +288,8 @@ impl Handshaker<'_> {
         // Other clients detect a replica on their first write. It may lack the latest locks.
         let role = hello.and_then(|hello| hello_field(hello, "role"));
         if self.target.read_only && role.as_deref() == Some("replica") {
-            let (code, detail) = ("READONLY".to_owned(), String::new());
+            let code = "READONLY".to_owned();
+            let detail = String::new();
             return Err(CommandError::Rejected { code, detail, name: "HELLO" });
         }
         let space = &self.target.space;

@@ -162,7 +162,8 @@ impl Node {
     fn spawn_watchers(self: &Arc<Node>) {
         self.runtime.spawn(watch_deadlines(Arc::downgrade(self), Arc::clone(&self.watch)));
         if let Address::Sentinel(sentinels) = &self.target.address {
-            let (sentinels, watch) = (Arc::clone(sentinels), Arc::clone(&self.watch));
+            let sentinels = Arc::clone(sentinels);
+            let watch = Arc::clone(&self.watch);
             self.runtime.spawn(sentinel::follow(Arc::downgrade(self), sentinels, watch));
         }
     }
@@ -264,7 +265,8 @@ impl Node {
     /// Aborts each connection to a server other than `primary`, and reconnects immediately.
     pub(crate) fn switch_primary(&self, primary: &Address) {
         let primary = format!("{primary:?}");
-        let (mut links, mut old) = (self.links.locked(), Vec::new());
+        let mut links = self.links.locked();
+        let mut old = Vec::new();
         for link in links.open.iter_mut().flatten().filter(|link| link.server != primary) {
             // The link stays until it is replaced. The next poll must not restart that attempt.
             link.server.clone_from(&primary);
@@ -335,7 +337,8 @@ impl Node {
     ) -> Result<(Arc<Connection>, Handshake), ConnectFailure> {
         let started = self.runtime.now();
         let deadline = started + dial::MAX_CONNECT_DURATION;
-        let (timed_out, watch) = (timeout_error(&target), Arc::clone(&self.watch));
+        let timed_out = timeout_error(&target);
+        let watch = Arc::clone(&self.watch);
         let subscriber =
             matches!(kind, ConnKind::Caller | ConnKind::Driver).then(|| self.subscriber.clone());
         let opening =
@@ -411,10 +414,12 @@ async fn maintain_connection(
     retry_forever: bool,
     first_result: oneshot::Sender<Result<(), Error>>,
 ) {
-    let (mut report, mut failures) = (Some(first_result), 0);
+    let mut report = Some(first_result);
+    let mut failures = 0;
     while let Some(node) = weak.upgrade().filter(|node| !node.is_closed()) {
-        let (runtime, closed, primary_moved) =
-            (node.runtime.clone(), node.closed.clone(), Arc::clone(&node.primary_moved));
+        let runtime = node.runtime.clone();
+        let closed = node.closed.clone();
+        let primary_moved = Arc::clone(&node.primary_moved);
         let opened = match select(pin!(node.open(kind)), pin!(primary_moved.notified())).await {
             Either::Left((opened, _)) => opened,
             Either::Right(_) => continue,

@@ -72,7 +72,8 @@ impl Sentinels {
                     "existing connections only work with a single server, not with sentinels",
                 ));
             }
-            (target.user, target.password) = (user.clone(), password.clone());
+            target.user = user.clone();
+            target.password = password.clone();
             sentinels.push(Sentinel { target, connection: Mutex::default() });
         }
         let server = Target::parse(&hosts.server_url("primary", &format!("/{db}")), options)?;
@@ -122,7 +123,8 @@ impl Sentinels {
         index: usize,
         watch: &Arc<DeadlineWatch>,
     ) -> impl Future<Output = (usize, Result<PrimaryAddr, Error>)> + use<> {
-        let (sentinels, watch) = (Arc::clone(self), Arc::clone(watch));
+        let sentinels = Arc::clone(self);
+        let watch = Arc::clone(watch);
         let reply = watch.runtime.clone().spawn_with_output(async move {
             let sentinel = &sentinels.sentinels[index];
             let timed_out = || {

@@ -20,7 +20,8 @@ impl<T: Clone> SlotOwners<T> {
 
     /// Replaces the owner of the slots from `first` to `last`. Ignores slots that do not exist.
     pub(super) fn assign(&mut self, (first, last): (u16, u16), owner: T) {
-        let (first, end) = (usize::from(first), SLOTS.min(usize::from(last) + 1));
+        let first = usize::from(first);
+        let end = SLOTS.min(usize::from(last) + 1);
         if first >= end {
             return;
         }
@@ -52,7 +53,8 @@ mod tests {
 
     #[test]
     fn later_range_replaces_overlapped_slots() {
-        let (mut owners, mut expected) = (SlotOwners::new(), vec![None; SLOTS]);
+        let mut owners = SlotOwners::new();
+        let mut expected = vec![None; SLOTS];
         let ranges = [(10, 99), (200, 16_383), (50, 50), (0, 10), (40, 300), (16_383, 16_383)];
         for (owner, (first, last)) in ranges.into_iter().enumerate() {
             owners.assign((first, last), owner);

@@ -60,7 +60,8 @@ fn check_schema(path: &Path) -> (Finding, bool) {
             .get(offset..offset + 4)
             .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     };
-    let (application, version) = (int_at(68).unwrap_or(0), int_at(60).unwrap_or(0));
+    let application = int_at(68).unwrap_or(0);
+    let version = int_at(60).unwrap_or(0);
     if !header.starts_with(b"SQLite format 3\0")
         || application != APPLICATION_ID
         || version != SCHEMA
@@ -99,7 +100,9 @@ fn check_schema(path: &Path) -> (Finding, bool) {
 fn check_wal(path: &Path) -> Finding {
     let id = "sqlite.log";
     let exists = |suffix: &str| with_suffix(path, suffix).exists();
-    let (has_wal, has_shm, has_journal) = (exists("-wal"), exists("-shm"), exists("-journal"));
+    let has_wal = exists("-wal");
+    let has_shm = exists("-shm");
+    let has_journal = exists("-journal");
     let observed = match (has_wal, has_shm) {
         (true, true) => "-wal and -shm exist: the database is in use, or its last user was killed",
         (false, false) => "neither -wal nor -shm exists: the database is not in use",

@@ -152,7 +152,8 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
     let id = "sqlite.directory";
     for dir in directory.ancestors() {
         let Some(meta) = files::ownership(dir) else { continue };
-        let (mode, is_sticky) = (meta.mode, meta.mode & 0o1000 != 0);
+        let mode = meta.mode;
+        let is_sticky = meta.mode & 0o1000 != 0;
         let observed =
             format!("{} has mode {:04o}, owner {}", dir.display(), mode & 0o7777, meta.user);
         let impact = "a user who may write there can replace the file while it is in use: two may hold the lock until the next renewal";
@@ -376,8 +377,8 @@ mod tests {
 
     #[test]
     fn unwritable_file_or_directory_is_danger() {
-        let (parts, directory) =
-            ([PathBuf::from("/d/a.db"), PathBuf::from("/d/a.db-wal")], Path::new("/d"));
+        let parts = [PathBuf::from("/d/a.db"), PathBuf::from("/d/a.db-wal")];
+        let directory = Path::new("/d");
         assert_eq!(rate_permissions(&parts, directory, |_| true).severity, Severity::Ok);
         for denied in ["/d/a.db", "/d/a.db-wal", "/d"] {
             let finding = rate_permissions(&parts, directory, |path| path != Path::new(denied));

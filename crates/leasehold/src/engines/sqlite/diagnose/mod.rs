@@ -26,7 +26,8 @@ const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
     let path = config.path.display().to_string();
-    let (url, runtime) = (url.to_owned(), runtime.clone());
+    let url = url.to_owned();
+    let runtime = runtime.clone();
     let checked = run_with_timeout(DIAGNOSE_TIMEOUT, move || {
         boot_id().map_err(unknown_boot_error)?;
         let mut findings = files::check_all(&config, &url)?;
